@@ -104,7 +104,7 @@ def worker_of(request, running, topology):
 
 @pytest.fixture
 def workers(topology, libraries, worker_of):
-    """A worker for each library, or three users of a stand-in."""
+    """A worker for each library, or three users of a fake."""
     if topology.libraries:
         return {str(number): topology.new_user() for number in range(3)}
     return {library: worker_of(library) for library in libraries}

@@ -4,10 +4,10 @@ import os
 import random
 
 import pytest
+from fakes import FAKES
 from linked import LinkedSingle
 from scenario import FAILURE, HOUR, at_once, await_ended, await_free, members, on, raises
 from servers import eventually
-from stand_ins import STAND_INS
 from tampering import lost
 from topologies import Single
 from worker import LARGE, LIBRARIES
@@ -94,7 +94,7 @@ def test_a_batch_does_not_pass_a_local_waiter(topology, me, name):
     await_free(topology, *names)
 
 
-@on(Single, *STAND_INS)
+@on(Single, *FAKES)
 def test_overlapping_groups_all_finish(topology, workers, name, tmp_path):
     """A group acquires all of its locks or none, in the UTF-8 byte order of their names."""
     names, journal = [f"{name}{number:02}" for number in range(20)], tmp_path / "journal"

@@ -4,10 +4,10 @@ import time
 from contextlib import ExitStack
 
 import pytest
+from fakes import FAKES
 from releases import released_module
 from scenario import EVERYWHERE, HOUR, at_once, await_mark, let_go, libraries_for, on, raises
 from servers import eventually
-from stand_ins import STAND_INS
 from topologies import Quorum, Single, WithReplicaWait
 from worker import SMALL
 
@@ -81,7 +81,7 @@ def test_the_released_module_refuses_waited_in_silence(kind, monkeypatch, launch
 
 
 @pytest.mark.new_rule
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_a_minimum_hold_is_marked_as_finished(topology, me, name):
     """A lease that stays only for `hold_at_least` belongs to `finished:<owner>`."""
     me.acquire(name=name, hold_at_least=HOUR)

@@ -4,17 +4,17 @@ import re
 from statistics import median_low
 
 import pytest
+from fakes import FAKES
 from linked import LinkedSingle
 from scenario import EVERYWHERE, HOUR, UNKNOWN, at_once, on, raises
 from servers import eventually
-from stand_ins import STAND_INS
 from topologies import Quorum, Single, Topology, connect
 from worker import Failed
 
 ALREADY_RESUMED = "^LockLost.*already resumed"
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_another_language_resumes_a_lock(topology, me, rival, name):
     """Any library can resume a lock that another has detached."""
     token = me.acquire(name=name)
@@ -37,7 +37,7 @@ def time_left(topology: Topology, name: str) -> int:
 
 
 @pytest.mark.new_rule
-@on(Single, Quorum, *STAND_INS)
+@on(Single, Quorum, *FAKES)
 def test_a_queued_lock_has_a_long_ttl(topology, me, rival, name):
     """A detached lock can have a longer TTL, and `resume` returns to the lock's own TTL, in any library."""
     ttl = HOUR // 10
@@ -65,7 +65,7 @@ def token_or_error(worker, expected):
         assert re.search(expected, str(error))
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_a_second_resume_finds_the_lock_lost(topology, me, rival, name):
     """Only the first `resume` of a string gets the lock, and its process becomes the named holder."""
     token = rival.acquire(name=name, ttl=HOUR)

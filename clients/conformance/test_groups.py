@@ -2,14 +2,14 @@
 
 import time
 
+from fakes import FAKES
 from scenario import EVERYWHERE, HOUR, STOPPING, at_once, let_go, on, raises
 from servers import eventually
-from stand_ins import STAND_INS
 from topologies import Quorum, Single
 from worker import LARGE
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_several_locks_are_taken_in_one_order_and_all_or_none(topology, me, rival, name):
     """A group acquires all of its locks or none, in the UTF-8 byte order of their names."""
     first, second = name + "\uffee", name + "\U0001f512"  # UTF-16 sorts these the other way
@@ -25,7 +25,7 @@ def test_several_locks_are_taken_in_one_order_and_all_or_none(topology, me, riva
     me.release()
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_a_large_group_waits_with_only_its_earlier_locks(topology, workers, name):
     """While a group waits for a lock, it holds only those that come before it."""
 
@@ -65,7 +65,7 @@ def test_a_group_that_does_not_wait_stops_at_the_held_lock(topology, workers, na
         assert topology.ask("EXISTS", names[2]) == [0]
 
 
-@on(Single, Quorum, *STAND_INS)
+@on(Single, Quorum, *FAKES)
 def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, workers, name):
     """A group that loses a lock while it waits releases the others and starts again, with the same deadline."""
 
@@ -86,7 +86,7 @@ def test_a_group_starts_again_if_it_loses_a_member_while_it_waits(topology, work
         me.release()
 
 
-@on(Single, Quorum, *STAND_INS)
+@on(Single, Quorum, *FAKES)
 def test_a_lost_group_keeps_its_other_locks(topology, workers, name):
     """If a group loses a lock, its other locks are not released until the holder releases the group."""
 
@@ -103,7 +103,7 @@ def test_a_lost_group_keeps_its_other_locks(topology, workers, name):
         eventually(lambda: topology.count(kept, "holders") == 0)
 
 
-@on(Single, *STAND_INS)
+@on(Single, *FAKES)
 def test_max_hold_releases_a_whole_group(topology, workers, name):
     """After `max_hold`, a lock is lost and released. `hold_at_least` still applies."""
 
@@ -115,7 +115,7 @@ def test_max_hold_releases_a_whole_group(topology, workers, name):
         assert me.lost()
 
 
-@on(Single, *STAND_INS)
+@on(Single, *FAKES)
 def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
     """A group that loses a lock while it waits releases the others and starts again, with the same deadline."""
 
@@ -133,7 +133,7 @@ def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
         release()
 
 
-@on(Single, Quorum, *STAND_INS, only=LARGE)
+@on(Single, Quorum, *FAKES, only=LARGE)
 def test_a_group_is_whole_at_its_grant_without_renewal(topology, workers, name):
     """When a group is granted, all its locks are held, even with renewal off. `hold_at_least` counts from then."""
     ttl = 3000
@@ -151,7 +151,7 @@ def test_a_group_is_whole_at_its_grant_without_renewal(topology, workers, name):
         eventually(me.lost)
 
 
-@on(Single, *STAND_INS)
+@on(Single, *FAKES)
 def test_a_minimum_time_counts_from_the_grant_of_the_group(topology, workers, name):
     """When a group is granted, all its locks are held, even with renewal off. `hold_at_least` counts from then."""
     waited = 2000

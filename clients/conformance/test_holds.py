@@ -5,11 +5,11 @@ from contextlib import closing
 import pytest
 from batch import SIZE, Batch
 from disturbances import lock_is_taken_again
+from fakes import FAKES
 from link import Link
 from linked import LinkedSingle
 from scenario import HOUR, on, raises
 from servers import eventually
-from stand_ins import STAND_INS
 from topologies import Single
 from worker import PYTHON
 
@@ -26,7 +26,7 @@ def test_writes_under_way_keep_their_tokens(topology, me):
         me.release()
 
 
-@on(Single, *STAND_INS, only=PYTHON)
+@on(Single, *FAKES, only=PYTHON)
 @pytest.mark.parametrize("is_group", [False, True])
 def test_an_open_transaction_keeps_its_tokens(topology, me, name, is_group):
     """A write, a transaction and a fence keep their original tokens, even if the lock or group is acquired again."""

@@ -4,9 +4,9 @@ import time
 from contextlib import suppress
 
 import pytest
+from fakes import FAKES
 from scenario import EVERYWHERE, HOUR, at_once, on, raises
 from servers import eventually
-from stand_ins import STAND_INS
 from topologies import Quorum, Single, WithReplicaWait, as_map
 from worker import LARGE, SMALL, Failed
 
@@ -19,7 +19,7 @@ def renewed_after(topology, name, ttl):
     return info["held-ms"] + info["ttl-ms"] - ttl
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_a_lease_is_renewed_until_it_is_broken(topology, workers, name):
     """A lease is renewed after a sixth to a third of its TTL."""
     ttl = 3000
@@ -62,7 +62,7 @@ def test_a_lease_expires_while_its_renewal_hangs(topology, workers, name):
         server.resume()
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_a_lock_stays_for_its_minimum_time(topology, me, rival, name):
     """With `hold_at_least`, a released lock stays held until that long after its grant."""
     me.acquire(name=name, hold_at_least=HOUR)
@@ -85,7 +85,7 @@ def test_a_lease_is_renewed_after_a_sixth_to_a_third_of_its_ttl(topology, worker
         me.release()
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_a_loss_is_noticed_between_renewals(topology, workers, name):
     """Between renewals, a background check detects a lost lock within about a second."""
 
@@ -96,7 +96,7 @@ def test_a_loss_is_noticed_between_renewals(topology, workers, name):
         eventually(me.lost, 10)
 
 
-@on(Single, Quorum, *STAND_INS, only=LARGE)
+@on(Single, Quorum, *FAKES, only=LARGE)
 def test_a_block_that_ends_after_a_break_reports_the_loss(topology, me, name):
     """Releasing a lost lock, or leaving its block, reports that the lock was lost."""
     with raises("^LockLost"):
@@ -112,7 +112,7 @@ def test_a_release_reports_a_loss(topology, me, name):
         me.release()
 
 
-@on(Single, Quorum, *STAND_INS)
+@on(Single, Quorum, *FAKES)
 def test_max_hold_ends_a_lock_as_a_loss(topology, workers, name):
     """After `max_hold`, a lock is lost and released. `hold_at_least` still applies."""
 
@@ -125,7 +125,7 @@ def test_max_hold_ends_a_lock_as_a_loss(topology, workers, name):
         eventually(lambda: topology.count(name, "holders") == 0)
 
 
-@on(Single, *STAND_INS)
+@on(Single, *FAKES)
 def test_max_hold_leaves_the_minimum_time(topology, workers, name):
     """After `max_hold`, a lock is lost and released. `hold_at_least` still applies."""
 

@@ -5,9 +5,9 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from fakes import FAKES, AsyncioFake, ThreadsFake
 from scenario import EVERYWHERE, HOUR, WITH_DATA, at_once, on, raises
 from servers import eventually
-from stand_ins import STAND_INS, AsyncioStandIn, ThreadsStandIn
 from topologies import PATIENCE, Quorum, Single, connect
 from worker import LIBRARIES
 
@@ -16,7 +16,7 @@ import lockfence
 KEEP = 4  # seconds for which a waiter's place outlasts its last request
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_one_holder_and_rising_tokens(topology, me, rival, name):
     """A lock has one holder, and tokens increase."""
     first = rival.acquire(name=name)
@@ -32,7 +32,7 @@ def test_one_holder_and_rising_tokens(topology, me, rival, name):
     eventually(lambda: topology.count(name, "holders") == 0, 20)
 
 
-@on(*EVERYWHERE, ThreadsStandIn, AsyncioStandIn)  # in Node.js, as on a server, one process counts as one waiter
+@on(*EVERYWHERE, ThreadsFake, AsyncioFake)  # in Node.js, as on a server, one process counts as one waiter
 def test_all_languages_share_one_queue(topology, workers, name, monkeypatch):
     """Processes in all languages take turns in one queue."""
     if isinstance(topology, Quorum):
@@ -91,7 +91,7 @@ def assert_a_backlog_gets_turns(topology, workers, name, **end_of_waits):
         assert theirs > 0 and mine >= (mine + theirs) / (rivals + 1) / 2
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_readers_share_a_lock(topology, me, workers, name):
     """Readers share a lock, and a semaphore admits holders up to its limit."""
     readers = [worker for worker in workers.values() if worker is not me]
@@ -103,7 +103,7 @@ def test_readers_share_a_lock(topology, me, workers, name):
         reader.release()
 
 
-@on(*WITH_DATA, *STAND_INS)
+@on(*WITH_DATA, *FAKES)
 def test_a_semaphore_admits_its_limit(topology, me, workers, name):
     """Readers share a lock, and a semaphore admits holders up to its limit."""
     holders = [worker for worker in workers.values() if worker is not me]
@@ -115,7 +115,7 @@ def test_a_semaphore_admits_its_limit(topology, me, workers, name):
         holder.release()
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_others_see_the_name_of_the_holder(topology, me, rival, name):
     """Other clients see the holder's name, by default `host:pid`."""
     assert me.holder(name=name) is None
@@ -124,13 +124,13 @@ def test_others_see_the_name_of_the_holder(topology, me, rival, name):
     rival.release()
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_a_client_never_loses_to_its_own_release(topology, me, name):
     """A non-blocking acquire is not refused because your own release is still in flight."""
     assert me.retake(name=name, times=50) == 0
 
 
-@on(*EVERYWHERE, *STAND_INS)
+@on(*EVERYWHERE, *FAKES)
 def test_a_try_takes_no_place_in_the_queue(topology, me, name):
     """A waiter keeps its queue position, and a non-blocking acquire does not join the queue."""
     release = topology.occupy(name)

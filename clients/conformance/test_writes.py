@@ -6,15 +6,15 @@ from contextlib import closing, nullcontext, suppress
 
 import pytest
 from batch import SIZE, Batch
+from fakes import FAKES
 from linked import LinkedWithReplicaWait
 from scenario import HOUR, IN_DOUBT, WITH_DATA, on, raises
 from servers import Proxy, eventually
-from stand_ins import STAND_INS
 from topologies import HOST, Cluster, Quorum, Single, WithReplicaWait, connect
 from worker import DEFER_WRITES, LIBRARIES, NODE, PYTHON, SMALL, Failed
 
 
-@on(*WITH_DATA, *STAND_INS)
+@on(*WITH_DATA, *FAKES)
 def test_a_stale_write_is_rejected(topology, me, rival, name):
     """Once a lock has a new holder, in any language, earlier holders' writes are rejected."""
     me.acquire(name=name)
@@ -29,7 +29,7 @@ def test_a_stale_write_is_rejected(topology, me, rival, name):
 
 
 @pytest.mark.new_rule
-@on(Single, *STAND_INS)
+@on(Single, *FAKES)
 def test_a_value_is_never_an_option(topology, me, name):
     """A key or a value of `write` is exactly one argument, and never acts as an option of `SET`."""
     key = name + " data EX 1"
@@ -46,7 +46,7 @@ def test_a_value_is_never_an_option(topology, me, name):
 
 
 @pytest.mark.new_rule
-@on(Single, *STAND_INS)
+@on(Single, *FAKES)
 def test_a_write_can_expire(topology, me, name):
     """`write` has an option that sets the key's expiry. Without it, the key does not expire."""
     key = name + "data"
@@ -58,7 +58,7 @@ def test_a_write_can_expire(topology, me, name):
     me.release()
 
 
-@on(Single, *STAND_INS)
+@on(Single, *FAKES)
 def test_a_write_after_the_release(topology, me, rival, name):
     """A write after the release is accepted until the lock has a new holder. Go and Java refuse it at once."""
     key = name + "data"
@@ -198,7 +198,7 @@ def test_a_fence_on_redis_6_leaves_a_demoted_primary(topology, me, name, start_r
     me.release()
 
 
-@on(*WITH_DATA, *STAND_INS)
+@on(*WITH_DATA, *FAKES)
 def test_a_transfer_is_whole_or_nothing(topology, me, name):
     """A transaction is one request. If a lock is lost, or a command or slot is wrong, nothing changes."""
     accounts = [name + "from", name + "to"]
@@ -256,7 +256,7 @@ def test_all_languages_fence_each_other(topology, workers, name):
         later.release()
 
 
-@on(*WITH_DATA, *STAND_INS)
+@on(*WITH_DATA, *FAKES)
 def test_a_transaction_that_has_half_run_says_so(topology, me, name):
     """If a command fails after others have run, the error is `PartlyApplied`, never `Fenced`."""
     count, fails = ["INCR", name + "count"], ["LPUSH", name + "count", "1"]

@@ -52,7 +52,7 @@ def await_replication(server, replicas):
 class Topology:
     """Workers connect to `entries`. `primaries` have the locks whose names contain `{a}`."""
 
-    libraries = None  # a stand-in belongs to one library
+    libraries = None  # a fake belongs to one library
     is_observed = False  # whether the workers that scenarios share have an observer
 
     def __init__(self):

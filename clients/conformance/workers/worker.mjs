@@ -1,5 +1,5 @@
 // Uses the Node library as a test tells it: worker.mjs node-redis|ioredis topology [host:]port[/database]…
-// For the topology `stand-in`, the arguments are the port of the data, and a Unix socket with a user for each connection.
+// For the topology `fake`, the arguments are the port of the data, and a Unix socket with a user for each connection.
 import { appendFileSync } from 'node:fs';
 import { createRequire } from 'node:module';
 import { createServer } from 'node:net';
@@ -216,7 +216,7 @@ class User {
   }
 
   async break_lock({ name }) {
-    if (kind === 'stand-in') return this.#locks.breakLock(name);
+    if (kind === 'fake') return this.#locks.breakLock(name);
     for (const server of lockServers) {
       const client = await clientOf('single', [server]);
       await (library === 'ioredis' ? client.call('LOCK.BREAK', name) : client.sendCommand(['LOCK.BREAK', name]));
@@ -306,8 +306,8 @@ async function converse(locks, input, output) {
 
 const defaults = { ...(!DEFAULT_HOLDER && { holder: library }), minReplicas: Number(MIN_REPLICAS) };
 if (OBSERVE === '1') defaults.observer = (event) => events.push(event);
-const usersClient = await (kind === 'stand-in' ? connect('single', [lockServers[0]]) : connect(kind, lockServers));
-if (kind === 'stand-in') {
+const usersClient = await (kind === 'fake' ? connect('single', [lockServers[0]]) : connect(kind, lockServers));
+if (kind === 'fake') {
   const [, path] = lockServers;
   const { FakeLockfence } = require('lockfence/testing');
   const locks = new FakeLockfence(usersClient, defaults);

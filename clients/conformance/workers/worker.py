@@ -1,6 +1,6 @@
 """Uses the Python library as a test tells it: worker.py threads|asyncio topology [host:]port[/database]…
 
-For the topology `stand-in`, the arguments are the port of the data, and a Unix socket with a user for each connection.
+For the topology `fake`, the arguments are the port of the data, and a Unix socket with a user for each connection.
 """
 
 import asyncio
@@ -242,7 +242,7 @@ class Worker:
                 await self.break_lock(name)
 
     async def break_lock(self, name):
-        if topology == "stand-in":
+        if topology == "fake":
             await done(self.locks.break_lock(name))
         else:
             for server in servers:
@@ -339,7 +339,7 @@ async def converse(locks, requests, replies):
         os.write(replies.fileno(), reply.encode() + b"\n")
 
 
-async def host_stand_in(port, path):
+async def host_fake(port, path):
     from lockfence.testing import FakeLockfence  # here, because released libraries run this worker too
 
     locks = FakeLockfence(connect("single", port), holder=holder, **observer)
@@ -357,8 +357,8 @@ async def host_stand_in(port, path):
 
 
 async def main():
-    if topology == "stand-in":
-        await host_stand_in(*servers)
+    if topology == "fake":
+        await host_fake(*servers)
     api = lockfence.asyncio if is_async else lockfence
     min_replicas = int(os.environ.get("MIN_REPLICAS", 0))
     locks = api.Lockfence(connect(topology, *servers), holder=holder, min_replicas=min_replicas, **observer)

@@ -1,4 +1,4 @@
-"""The libraries' stand-ins for users' tests, as topologies. Locks live in one process, and data on a plain server."""
+"""The libraries' fakes for users' tests, as topologies. Locks live in one process, and data on a plain server."""
 
 import socket
 from contextlib import closing
@@ -8,8 +8,8 @@ from topologies import Topology
 from worker import Conversation, Worker
 
 
-class StandIn(Topology):
-    kind = "stand-in"
+class Fake(Topology):
+    kind = "fake"
     host = None
 
     def build(self):
@@ -50,16 +50,16 @@ class StandIn(Topology):
         return user.release
 
 
-class ThreadsStandIn(StandIn):
+class ThreadsFake(Fake):
     libraries = ("threads",)
 
 
-class AsyncioStandIn(StandIn):
+class AsyncioFake(Fake):
     libraries = ("asyncio",)
 
 
-class NodeStandIn(StandIn):
+class NodeFake(Fake):
     libraries = ("ioredis",)
 
 
-STAND_INS = (ThreadsStandIn, AsyncioStandIn, NodeStandIn)
+FAKES = (ThreadsFake, AsyncioFake, NodeFake)
