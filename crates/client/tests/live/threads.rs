@@ -2,15 +2,18 @@
 
 use std::cell::RefCell;
 use std::process::{self, Command, Output};
-use std::sync::mpsc;
+use std::sync::{Arc, Mutex, mpsc};
+use std::task::{Context, Wake, Waker};
 use std::time::Instant;
 use std::{env, thread};
 
 use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, join_all};
 use lockfence_client::{Options, blocking};
 use lockfence_testkit::{Direction, Proxy, Reply, Server, ServerKind, cmd, wait_until};
 use tokio::runtime::{Builder, Runtime};
 
+use crate::relay::relayed;
 use crate::{LONG, client_of, get, is_free, ms, patient_client, run_in_order, three};
 
 const URL: &str = "THREADS_URL";
@@ -139,6 +142,36 @@ fn the_end_of_a_runtime_does_not_wait_for_a_failed_node_once_for_each_lock() {
     assert!(quick >= 10, "only {quick} of 200 releases were quick");
 }
 
+/// Polls its future as soon as it is woken, as the fastest possible application thread would.
+struct Eager(Mutex<Option<BoxFuture<'static, ()>>>);
+
+impl Wake for Eager {
+    fn wake(self: Arc<Self>) {
+        let waker = Waker::from(self.clone());
+        let mut future = self.0.lock().unwrap();
+        future.take_if(|future| future.poll_unpin(&mut Context::from_waker(&waker)).is_ready());
+    }
+}
+
+/// The release would otherwise let a writer in that came after all of them.
+#[test]
+fn invited_readers_ask_before_the_first_reader_can_release() {
+    let (servers, relays, locks) = relayed(1);
+    let reader = || {
+        let locks = locks.clone();
+        async move { drop(get(&locks, Options::wait_forever().shared()).await) }.boxed()
+    };
+    // All are in line before the first grant.
+    servers[0].pause();
+    Arc::new(Eager(Mutex::new(Some(reader())))).wake();
+    let mut invited = Box::pin(join_all([reader(), reader()]));
+    assert!(invited.as_mut().now_or_never().is_none());
+    servers[0].resume();
+    pollster::block_on(invited);
+    let commands = Vec::from_iter(relays[0].requests("lock").into_iter().map(|words| words[0].clone()));
+    assert_eq!(commands[..3], ["LOCK.ACQUIRE"; 3]);
+}
+
 #[test]
 fn the_blocking_client_does_not_panic_on_a_runtime_without_io() {
     if let Ok(url) = env::var(URL) {
@@ -213,14 +246,14 @@ fn a_forked_child_does_not_wait_behind_its_parents_waiter() {
 
 #[test]
 fn an_observer_is_not_dropped_on_the_thread_that_renews() {
-    struct Exporter(std::sync::mpsc::Sender<Option<String>>);
+    struct Exporter(mpsc::Sender<Option<String>>);
     impl Drop for Exporter {
         fn drop(&mut self) {
             drop(self.0.send(thread::current().name().map(str::to_owned)));
         }
     }
     let server = Server::start(ServerKind::System);
-    let (proxy, (tell, dropped_on)) = (Proxy::to(&server), std::sync::mpsc::channel());
+    let (proxy, (tell, dropped_on)) = (Proxy::to(&server), mpsc::channel());
     let exporter = Exporter(tell);
     let locks = client_of([proxy.url().as_str()]).observer(move |_| _ = &exporter).build().unwrap();
     let held = pollster::block_on(get(&locks, Options::try_once()));
@@ -233,8 +266,8 @@ fn an_observer_is_not_dropped_on_the_thread_that_renews() {
 #[test]
 fn a_waker_that_panics_does_not_end_the_renewals() {
     struct Panics;
-    impl std::task::Wake for Panics {
-        fn wake(self: std::sync::Arc<Self>) {
+    impl Wake for Panics {
+        fn wake(self: Arc<Self>) {
             // Without the panic hook, whose backtrace can take longer than the TTL.
             std::panic::resume_unwind(Box::new("the executor has shut down"));
         }
@@ -246,8 +279,8 @@ fn a_waker_that_panics_does_not_end_the_renewals() {
     };
     let locks = patient_client(&url);
     let held = run_in_order(get(&locks, Options::try_once().ttl(ms(2_000))));
-    let (waker, mut settled) = (std::sync::Arc::new(Panics).into(), Box::pin(locks.settled(ms(50))));
-    assert!(settled.as_mut().poll(&mut std::task::Context::from_waker(&waker)).is_pending());
+    let (waker, mut settled) = (Arc::new(Panics).into(), Box::pin(locks.settled(ms(50))));
+    assert!(settled.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
     thread::sleep(ms(3_000));
     process::exit((!held.is_held()).into());
 }
