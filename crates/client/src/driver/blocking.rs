@@ -1,13 +1,14 @@
 //! Calls that block their thread. They leave its runtime alone, which may be blocked by them, or have no I/O.
 
 use std::cell::Cell;
+use std::time::Instant;
 
 use tokio::runtime::{Handle, Id};
 
 thread_local! {
     static IGNORES_RUNTIME: Cell<bool> = const { Cell::new(false) };
-    /// The last runtime that this thread has seen end.
-    static ENDED: Cell<Option<Id>> = const { Cell::new(None) };
+    /// The last runtime that this thread has seen end, and when it first did.
+    static ENDED: Cell<Option<(Id, Instant)>> = const { Cell::new(None) };
 }
 
 /// [`runtime_here`] finds none until this is dropped.
@@ -32,16 +33,16 @@ pub(crate) fn runtime_here() -> Option<Handle> {
 
 /// The runtime that can read the caller's replies. One that ends is still current while it drops its tasks, but reads nothing.
 pub(crate) fn reading_runtime() -> Option<Handle> {
-    runtime_here().filter(|runtime| !has_ended(runtime))
+    runtime_here().filter(|runtime| ended_at(runtime).is_none())
 }
 
-/// Whether this thread has noted the end of `runtime`.
-pub(crate) fn has_ended(runtime: &Handle) -> bool {
-    ENDED.get() == Some(runtime.id())
+/// When this thread first noted the end of `runtime`, if it has.
+pub(crate) fn ended_at(runtime: &Handle) -> Option<Instant> {
+    ENDED.get().filter(|(id, _)| *id == runtime.id()).map(|(_, at)| at)
 }
 
 pub(crate) fn note_end_of(runtime: &Handle) {
-    ENDED.set(Some(runtime.id()));
+    ENDED.set(Some((runtime.id(), ended_at(runtime).unwrap_or_else(Instant::now))));
 }
 
 /// Blocks this thread until `future` has its result. This works on any thread, except in a task of the library.

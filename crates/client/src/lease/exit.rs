@@ -8,10 +8,16 @@ use futures_util::future::join_all;
 
 use super::client_state::ClientState;
 use super::lock::Lock;
+use super::releases::Of;
 use crate::driver::{self, Turn};
 
 /// How long the end of a runtime waits for a release. It may have to connect first, perhaps to a distant server.
 pub(super) const RELEASE_WITHIN: Duration = Duration::from_secs(3);
+
+/// Whose leases are released if this thread drops the guard or the future of `lock`.
+pub(super) fn dropped_by(lock: &Lock) -> Of {
+    if lock.runtime.as_ref().and_then(driver::ended_at).is_some() { Of::Exit } else { Of::Caller }
+}
 
 /// Makes the end of the runtime that acquired `lock` wait for its release, as the end of `main` then does. If that runtime has
 /// ended already, this waits.
@@ -38,7 +44,12 @@ pub(super) struct IfCancelled<'l>(pub(super) Option<&'l Arc<Lock>>);
 
 impl Drop for IfCancelled<'_> {
     fn drop(&mut self) {
-        self.0.inspect(|lock| await_release(lock, lock.node_timeout()));
+        let Some(lock) = self.0 else { return };
+        // A runtime that ends may drop thousands of waiters, so they share that time.
+        let ended_at = lock.runtime.as_ref().and_then(driver::ended_at);
+        if ended_at.is_none_or(|at| at.elapsed() < lock.node_timeout()) {
+            await_release(lock, lock.node_timeout());
+        }
     }
 }
 

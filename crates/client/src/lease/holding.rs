@@ -96,9 +96,7 @@ impl Drop for Holding {
         }
         // Only a broken lock may delay the exit for its release. After other losses, the nodes may be unresponsive.
         let may_delay_exit = matches!(self.lock.lease.loss(), None | Some(Lost::Broken(_) | Lost::Released));
-        let of =
-            if self.lock.runtime.as_ref().is_some_and(driver::has_ended) { Of::Exit } else { Of::Caller };
-        self.order(Order::Release(Request::new(&self.lock, of, None)));
+        self.order(Order::Release(Request::new(&self.lock, exit::dropped_by(&self.lock), None)));
         if may_delay_exit {
             exit::await_release(&self.lock, exit::RELEASE_WITHIN);
         }

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::process::{self, Command, Output};
 use std::sync::{Arc, Mutex, mpsc};
 use std::task::{Context, Wake, Waker};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use std::{env, thread};
 
 use futures_util::FutureExt as _;
@@ -14,7 +14,7 @@ use lockfence_testkit::{Direction, Proxy, Reply, Server, ServerKind, cmd, wait_u
 use tokio::runtime::{Builder, Runtime};
 
 use crate::relay::relayed;
-use crate::{LONG, client_of, get, is_free, ms, patient_client, run_in_order, three};
+use crate::{LONG, client_of, get, is_free, ms, patient_client, run_in_order, three, until};
 
 const URL: &str = "THREADS_URL";
 
@@ -140,6 +140,39 @@ fn the_end_of_a_runtime_does_not_wait_for_a_failed_node_once_for_each_lock() {
     let stamps = Vec::from_iter(stamps.try_iter());
     let quick = stamps.windows(2).filter(|pair| pair[1] - pair[0] < ms(20)).count();
     assert!(quick >= 10, "only {quick} of 200 releases were quick");
+}
+
+/// Ends a runtime whose tasks wait for a lock each, while replies take `delay`. Returns the shortest time between two drops.
+fn quickest_drop_of_waiters(node_timeout: Duration, delay: Duration) -> Duration {
+    let (server, (tell, stamps)) = (Server::start(ServerKind::System), mpsc::channel());
+    let (proxy, mut conn) = (Proxy::to(&server), server.connect());
+    let locks = client_of([proxy.url().as_str()]).ttl(LONG).node_timeout(node_timeout).build().unwrap();
+    run_in_order(async {
+        for name in (0..12).map(|n| n.to_string()) {
+            cmd!(conn, "LOCK.ACQUIRE", name.as_str(), "other", 60_000).int();
+            let (locks, own, stamp) = (locks.clone(), name.clone(), Stamp(tell.clone()));
+            tokio::spawn(async move {
+                let _stamp = stamp;
+                locks.acquire(own, Options::wait_forever()).await
+            });
+            until(|| cmd!(server.connect(), "LOCK.INFO", name.as_str()).field("waiters").int() > 0).await;
+        }
+        proxy.delay(Direction::ToClient, delay);
+    });
+    Vec::from_iter(stamps.try_iter()).windows(2).map(|pair| pair[1] - pair[0]).min().unwrap()
+}
+
+/// A node that had no lease gets a second `RELEASE` after a sixteenth of the node timeout.
+#[test]
+fn the_end_of_a_runtime_waits_only_for_a_waiters_first_release() {
+    let quickest = quickest_drop_of_waiters(16 * ms(250), Duration::ZERO);
+    assert!(quickest < ms(250), "{quickest:?}");
+}
+
+#[test]
+fn the_end_of_a_runtime_waits_one_node_timeout_for_all_its_waiters() {
+    let quickest = quickest_drop_of_waiters(ms(500), ms(100));
+    assert!(quickest < ms(100), "{quickest:?}");
 }
 
 /// Polls its future as soon as it is woken, as the fastest possible application thread would.
