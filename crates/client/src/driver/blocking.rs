@@ -36,6 +36,11 @@ pub(crate) fn reading_runtime() -> Option<Handle> {
     runtime_here().filter(|runtime| ended_at(runtime).is_none())
 }
 
+/// Whether the caller's runtime is dropping its tasks.
+pub(crate) fn is_runtime_ending() -> bool {
+    ENDED.get().is_some_and(|(id, _)| runtime_here().is_some_and(|runtime| runtime.id() == id))
+}
+
 /// When this thread first noted the end of `runtime`, if it has.
 pub(crate) fn ended_at(runtime: &Handle) -> Option<Instant> {
     ENDED.get().filter(|(id, _)| *id == runtime.id()).map(|(_, at)| at)

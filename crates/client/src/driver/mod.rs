@@ -10,7 +10,9 @@ mod task;
 mod time;
 mod turn;
 
-pub(crate) use blocking::{block_on, ended_at, ignore_runtime, note_end_of, reading_runtime, runtime_here};
+pub(crate) use blocking::{
+    block_on, ended_at, ignore_runtime, is_runtime_ending, note_end_of, reading_runtime, runtime_here,
+};
 pub(crate) use keeper::{Alarm, Keeper, process_id};
 pub(crate) use task::{Promise, call, promise, spawn, yield_now};
 pub(crate) use time::{deadline, left, sleep, sleep_until, timeout, timeout_at};

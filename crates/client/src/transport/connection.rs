@@ -22,7 +22,7 @@ use super::pump::{Chore, Pump};
 use super::request::{Limit, Request};
 use super::stream::Stream;
 use super::wire::Answer;
-use crate::driver::{Alarm, Keeper, Turn, reading_runtime, sleep_until};
+use crate::driver::{Alarm, Keeper, Turn, is_runtime_ending, reading_runtime, sleep_until};
 use crate::mutex::Mutex;
 
 /// A blocked runtime delays a request or its reply by this long, or twice as long if it has just read another.
@@ -92,7 +92,9 @@ impl Connection {
             }
             // A lone caller writes at once. Otherwise the pump does, together with the requests of other callers.
             let is_alone = queue.backlog.is_empty() && !queue.is_busy;
-            let writes = is_alone || queue.backlog.unwritten() + 1 >= BATCH || !self.needs_pumps;
+            let is_full = queue.backlog.unwritten() + 1 >= BATCH;
+            // After a runtime's end, the process may exit before a pump runs.
+            let writes = is_alone || is_full || !self.needs_pumps || is_runtime_ending();
             request.encode(defers, &mut queue.unwritten);
             let answer = queue.backlog.add(request, limit);
             self.callers.fetch_add(1, Ordering::Relaxed);
@@ -383,6 +385,24 @@ mod tests {
         assert!(connection.send(&ping, ping.limit(), false).now_or_never().is_none());
         let readers = Vec::from_iter(connection.queue.lock().readers.iter().map(|reader| reader.runtime));
         assert_eq!(readers, [Keeper::current().runtime().unwrap().id()]);
+    }
+
+    /// The process may exit before the keeper runs again.
+    #[test]
+    fn a_request_from_a_runtime_that_ends_is_written_at_once() {
+        use futures_util::FutureExt as _;
+
+        let server = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = TcpStream::connect(server.local_addr().unwrap()).unwrap();
+        socket.set_nonblocking(true).unwrap();
+        let connection = Connection::new(|_| Socket::new(socket));
+        let ending = runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        let (_entered, ping) = (ending.enter(), Request::plain(["PING"], Duration::MAX));
+        crate::driver::note_end_of(ending.handle());
+        for _ in 0..BATCH {
+            assert!(connection.send(&ping, ping.limit(), false).now_or_never().is_none());
+            assert!(connection.queue.lock().unwritten.is_empty());
+        }
     }
 
     /// Lets the test act while the keeper is between its write and the end of its look.
