@@ -14,9 +14,9 @@ use super::gate::Pass;
 use super::holding::Holding;
 use super::lock::Lock;
 use super::queue::Waiter;
+use super::release;
 use super::releases::Of;
 use super::run::{Run, now};
-use super::{exit, release};
 use crate::error::{ConfigError, Error, NodeError};
 use crate::options::Wait;
 use crate::transport::lookup;
@@ -279,7 +279,7 @@ impl<'l, 'c> Acquire<'l, 'c> {
 
     /// Whose leases an attempt leaves.
     fn leases(&self) -> Of {
-        if self.caller.is_closed() { exit::dropped_by(self.lock) } else { Of::Attempt }
+        if self.caller.is_closed() { Of::Caller } else { Of::Attempt }
     }
 
     fn give_back(&self, owner: OwnerId) {

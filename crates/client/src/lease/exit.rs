@@ -14,7 +14,7 @@ use crate::driver::{self, Turn};
 /// How long the end of a runtime waits for a release. It may have to connect first, perhaps to a distant server.
 pub(super) const RELEASE_WITHIN: Duration = Duration::from_secs(3);
 
-/// Whose leases are released if this thread drops the guard or the future of `lock`.
+/// Whose leases are released if this thread drops the guard of `lock`.
 pub(super) fn dropped_by(lock: &Lock) -> Of {
     if lock.runtime.as_ref().and_then(driver::ended_at).is_some() { Of::Exit } else { Of::Caller }
 }

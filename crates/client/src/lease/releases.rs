@@ -33,7 +33,7 @@ struct Entry {
 pub(super) enum Of {
     /// The application's, which has given up its guard or its future.
     Caller,
-    /// The application's, whose runtime is dropping its tasks one by one. Each drop blocks, so it waits only for a majority.
+    /// The application's, whose runtime is dropping its guards one by one. Each drop blocks, so it waits only for a majority.
     Exit,
     /// Those of an attempt that has failed.
     Attempt,

@@ -143,12 +143,12 @@ fn the_end_of_a_runtime_does_not_wait_for_a_failed_node_once_for_each_lock() {
 }
 
 /// Ends a runtime whose tasks wait for a lock each, while replies take `delay`. Returns the shortest time between two drops.
-fn quickest_drop_of_waiters(node_timeout: Duration, delay: Duration) -> Duration {
+fn quickest_drop_of_waiters(count: usize, node_timeout: Duration, delay: Duration) -> Duration {
     let (server, (tell, stamps)) = (Server::start(ServerKind::System), mpsc::channel());
     let (proxy, mut conn) = (Proxy::to(&server), server.connect());
     let locks = client_of([proxy.url().as_str()]).ttl(LONG).node_timeout(node_timeout).build().unwrap();
     run_in_order(async {
-        for name in (0..12).map(|n| n.to_string()) {
+        for name in (0..count).map(|n| n.to_string()) {
             cmd!(conn, "LOCK.ACQUIRE", name.as_str(), "other", 60_000).int();
             let (locks, own, stamp) = (locks.clone(), name.clone(), Stamp(tell.clone()));
             tokio::spawn(async move {
@@ -162,16 +162,16 @@ fn quickest_drop_of_waiters(node_timeout: Duration, delay: Duration) -> Duration
     Vec::from_iter(stamps.try_iter()).windows(2).map(|pair| pair[1] - pair[0]).min().unwrap()
 }
 
-/// A node that had no lease gets a second `RELEASE` after a sixteenth of the node timeout.
+/// The first `RELEASE` may overtake the waiter's `ACQUIRE`. The second follows after a sixteenth of the node timeout.
 #[test]
-fn the_end_of_a_runtime_waits_only_for_a_waiters_first_release() {
-    let quickest = quickest_drop_of_waiters(16 * ms(250), Duration::ZERO);
-    assert!(quickest < ms(250), "{quickest:?}");
+fn the_end_of_a_runtime_waits_for_a_waiters_second_release() {
+    let quickest = quickest_drop_of_waiters(2, 16 * ms(500), Duration::ZERO);
+    assert!(quickest >= ms(500), "{quickest:?}");
 }
 
 #[test]
 fn the_end_of_a_runtime_waits_one_node_timeout_for_all_its_waiters() {
-    let quickest = quickest_drop_of_waiters(ms(500), ms(100));
+    let quickest = quickest_drop_of_waiters(12, ms(500), ms(100));
     assert!(quickest < ms(100), "{quickest:?}");
 }
 
