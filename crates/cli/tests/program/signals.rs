@@ -223,7 +223,8 @@ fn the_cleanup_that_a_handler_starts_may_finish() {
 #[test]
 fn a_daemon_that_a_handler_starts_does_not_keep_the_lock() {
     let server = server();
-    let script = "trap 'setsid sleep 600 >/dev/null 2>&1 & echo $!; exit 3' TERM; echo ready; read x";
+    let script =
+        "trap 'sleep 0.02; setsid sleep 600 >/dev/null 2>&1 & echo $!; exit 3' TERM; echo ready; read x";
     let run = ready(&server, "", script);
     as_timeout_does(run.pid(), Signal::SIGTERM);
     let daemon = Pid::from_raw(run.line().parse().unwrap());
@@ -247,7 +248,7 @@ fn a_daemon_that_began_just_before_a_signal_to_the_group_gets_it() {
 fn a_detached_worker_keeps_the_lock_if_its_parent_had_no_signal_yet() {
     let server = server();
     let worker = r#"setsid sh -c "echo \$\$; exec sleep 0.5 >/dev/null 2>&1""#;
-    let mut run = ready(&server, "setsid", &format!("echo ready; read x; {worker}; true"));
+    let mut run = ready(&server, "setsid", &format!("echo ready; read x; sleep 0.02; {worker}; sleep 600"));
     let begin = Instant::now();
     to_group(run.pid(), Signal::SIGTERM);
     run.close_input();
