@@ -106,3 +106,19 @@ fn a_full_queue_takes_only_requests_that_add_nothing_to_it() {
     assert!(is_taken(without_request(), "WAIT 100 KEEP 100"));
     assert!(!is_taken(with_request(), "WAIT 100 KEEP 100"));
 }
+
+#[test]
+fn a_whole_wait_includes_the_time_in_the_client() {
+    let waiter = Waiter { waited_ms: 7, ..blocked(1, None) };
+    assert_eq!(waiter.whole_wait_us(NOW.plus_ms(20)), 27_000);
+}
+
+#[test]
+fn all_queues_can_be_made_due_at_once() {
+    let mut queues = WaitQueues::default();
+    queues.enqueue(0, b"lock", blocked(1, None), |_| NOW.plus_ms(30));
+    queues.enqueue(5, b"lock", blocked(2, None), |_| NOW.plus_ms(30));
+    assert!(queues.due_checks(NOW, 10).is_empty());
+    queues.check_all(NOW);
+    assert_eq!(queues.due_checks(NOW, 10).len(), 2);
+}
