@@ -163,6 +163,17 @@ def test_a_deleted_member_does_not_cost_a_collection_its_changes(session: Sessio
     assert ids(cart.items) == [2, 3, 5]
 
 
+def test_a_deleted_member_does_not_hide_one_that_no_longer_passes_the_filter(engine: Engine, session: Session) -> None:
+    session.expire_on_commit = False
+    cart = session.get_one(Cart, 1, options=[orm.selectinload(Cart.items.and_(Item.price < 40))])
+    session.delete(cart.items[0])
+    session.commit()
+    elsewhere(engine, lambda cart: setattr(cart.items[-1], "price", 99))
+    fence(session)
+    with pytest.raises(RuntimeError, match=WITHHELD):
+        ids(cart.items)
+
+
 def test_a_reference_follows_its_foreign_key(engine: Engine, session: Session) -> None:
     item = session.get_one(Item, 1, options=[orm.joinedload(Item.cart)])
     elsewhere(engine, lambda cart: setattr(cart.items[0], "cart_id", 2))

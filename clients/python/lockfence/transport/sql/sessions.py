@@ -118,14 +118,14 @@ def _changed_relationships(
         stored, is_ordered_by_links = _stored_members(session, relationship, group), _is_ordered_by_links(relationship)
         for state in group:
             members = _identities(state, relationship)
-            if relationship.key in state.unmodified and _has_deleted_member(state, relationship):
-                yield state, relationship, members
-                continue
+            must_shrink = relationship.key in state.unmodified and _has_deleted_member(state, relationship)
             is_whole = members == stored[state.identity]
             is_arranged = relationship.order_by or isinstance(state.dict[relationship.key], Mapping)
             has_changed_member = not changed.keys().isdisjoint(_loaded_members(state, relationship))
             may_have_moved = (is_arranged and has_changed_member) or (is_ordered_by_links and len(members) > 1)
             if is_whole and not may_have_moved and not (state.load_options and has_changed_member):
+                if must_shrink:
+                    yield state, relationship, members
                 continue
             # The options of the object's query have its `and_` filters and criteria.
             now = _query_again(session, state, relationship, state.load_options) if state.load_options else None
@@ -133,7 +133,7 @@ def _changed_relationships(
                 now = _query_again(session, state, relationship, ())
             if now is None:
                 yield state, relationship, members
-            elif now.keys() != members or (may_have_moved and _has_moved(state, relationship, now)):
+            elif must_shrink or now.keys() != members or (may_have_moved and _has_moved(state, relationship, now)):
                 yield state, relationship, members & now.keys()
 
 
