@@ -290,6 +290,20 @@ def test_many_reloads_leave_few_notes(engine: Engine, session: Session, cart: Ca
         session.commit()
 
 
+def test_a_mutable_value_from_between_two_reloads_is_refused(engine: Engine, session: Session, cart: Cart) -> None:
+    session.expire_on_commit = False
+    kept = []
+    for number in (1, 2, 3):
+        kept.append(cart.notes)
+        with engine.begin() as other:
+            other.execute(update(Cart).values(notes={"theirs": number}))
+        fence(session)
+        session.commit()
+    kept[1]["ours"] = 1
+    with pytest.raises(RuntimeError, match=f"Cart.notes {NOT_SAVED}"):
+        session.commit()
+
+
 def test_a_collection_stays_if_only_its_members_have_changed(engine: Engine, session: Session, cart: Cart) -> None:
     items = cart.items
     items.pop()

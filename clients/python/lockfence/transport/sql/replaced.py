@@ -60,6 +60,17 @@ class OldValue(Note):
         history = state.attrs[self.name].history
         return bool(history.added) and not history.deleted
 
+    def is_needed(self) -> bool:
+        """Whether the old value has been changed, or is a `Mutable` that the program still has."""
+        if fingerprint(self.old) != self.old_fingerprint:
+            return True
+        if not hasattr(self.old, "changed"):
+            return False
+        with suppress(TypeError):  # it allows no weak reference
+            old, self.old = ref(self.old), None
+            self.old = old()
+        return self.old is not None
+
 
 def reload_columns(session: Any, state: State, names: Collection[str]) -> None:
     before, notes = dict(state.dict), _notes(state)
@@ -71,12 +82,12 @@ def reload_columns(session: Any, state: State, names: Collection[str]) -> None:
 
 
 def _add_old_value(notes: list[Note], latest: OldValue) -> None:
-    """An object that never expires can be reloaded without end, so only an attribute's first and latest notes stay."""
+    """An object that never expires can be reloaded without end, so the notes in between stay only if needed."""
     earlier = [note for note in notes if isinstance(note, OldValue) and note.name == latest.name]
     for note in earlier:
         note.new_fingerprint = None
-    if len(earlier) > 1:
-        notes[:] = [note for note in notes if note is not earlier[-1]]
+    needless = {id(note) for note in earlier[1:] if not note.is_needed()}
+    notes[:] = [note for note in notes if id(note) not in needless]
     notes.append(latest)
 
 
