@@ -54,7 +54,11 @@ def _loaded_columns(state: State) -> tuple[str, ...]:
     """Those that are unchanged. The value of a `query_expression` is known only to the query that has loaded it."""
     usable = state.unmodified - set(_key_names(state.mapper))
     columns = (each for each in state.mapper.column_attrs if each.key in usable and not _loads_on_access(state, each))
-    return tuple(each.key for each in columns if ("query_expression", True) not in each.strategy_key)
+    return tuple(each.key for each in columns if not is_query_expression(each))
+
+
+def is_query_expression(column: Any) -> bool:
+    return ("query_expression", True) in column.strategy_key
 
 
 def _loads_on_access(state: State, column: Any) -> bool:
@@ -115,9 +119,9 @@ def _changed_relationships(
             if _may_be_outdated(state, relationship, changed.get(state, ())):
                 alike[state.mapper, relationship].append(state)
     for (_, relationship), group in alike.items():
-        stored, is_ordered_by_links = _stored_members(session, relationship, group), _is_ordered_by_links(relationship)
+        stored, is_ordered_by_links = stored_members(session, relationship, group), _is_ordered_by_links(relationship)
         for state in group:
-            members = _identities(state, relationship)
+            members = identities(state, relationship)
             must_shrink = relationship.key in state.unmodified and _has_deleted_member(state, relationship)
             is_whole = members == stored[state.identity]
             is_arranged = relationship.order_by or isinstance(state.dict[relationship.key], Mapping)
@@ -175,7 +179,7 @@ def _has_deleted_member(state: State, relationship: Any) -> bool:
     return any(each is not None and inspect(each).was_deleted for each in instances)
 
 
-def _identities(state: State, relationship: Any) -> set[Identity]:
+def identities(state: State, relationship: Any) -> set[Identity]:
     return {member.identity for member in _loaded_members(state, relationship)}
 
 
@@ -208,7 +212,7 @@ def _query_again(session: Any, state: State, relationship: Any, options: Sequenc
         return _places(sqlalchemy.inspect(twin), relationship)
 
 
-def _stored_members(session: Any, relationship: Any, states: Sequence[State]) -> Mapping[Identity, Any]:
+def stored_members(session: Any, relationship: Any, states: Sequence[State]) -> Mapping[Identity, Any]:
     """For objects of one class."""
     sqlalchemy, mapper, stored = sys.modules["sqlalchemy"], states[0].mapper, defaultdict(set)
     if not _share_database(session, mapper, relationship.mapper):
@@ -234,7 +238,7 @@ def _update_relationships(session: Any, changed: Sequence[Outdated]) -> None:
             why = "was changed before fence_sql, but is filtered or out of date"
             raise RuntimeError(f"{state.class_.__name__}.{name} {why}: roll back, and change it after the fence")
         reload_relationship(session, state, relationship)
-        if relationship.direction.name != "MANYTOONE" and not _identities(state, relationship) <= permitted:
+        if relationship.direction.name != "MANYTOONE" and not identities(state, relationship) <= permitted:
             grown.append((state, name))
     for state, name in grown:  # last, because the eager loaders of a reload would fill it again
         withhold(session, state, name)
@@ -244,11 +248,11 @@ def _rows(session: Any, query: Any, entity: Any, states: Sequence[State]) -> Ite
     """Runs the query for these objects of one class. Each row comes with the identity of its object."""
     key = _attributes(entity, _key_names(states[0].mapper))
     for start in range(0, len(states), ROWS_PER_QUERY):
-        identities = [state.identity for state in states[start : start + ROWS_PER_QUERY]]
+        batch = [state.identity for state in states[start : start + ROWS_PER_QUERY]]
         if len(key) == 1:
-            condition = key[0].in_([value for (value,) in identities])
+            condition = key[0].in_([value for (value,) in batch])
         else:
-            condition = sys.modules["sqlalchemy"].tuple_(*key).in_(identities)
+            condition = sys.modules["sqlalchemy"].tuple_(*key).in_(batch)
         for row in session.execute(query.add_columns(*key).where(condition)):
             yield tuple(row[-len(key) :]), tuple(row[: -len(key)])
 
