@@ -145,6 +145,16 @@ def test_a_collection_follows_removals_and_a_new_order(engine: Engine, session: 
     assert (len(cart.tags), ids(cart.items), cart.items[2].price) == (1, [2, 3, 1], 99)
 
 
+def test_a_collection_that_never_expires_follows_the_order_of_its_own_changes(session: Session, cart: Cart) -> None:
+    for first in (1, 2, 3):
+        fence(session)
+        assert cart.items[0].id == first
+        cart.items[0].price += 100
+        session.commit()
+    cart.items.append(Item(id=5, price=50))
+    fence(session)  # a collection with unflushed changes is not sorted
+
+
 def test_a_collection_loses_the_members_that_its_own_session_has_deleted(session: Session, cart: Cart) -> None:
     for remaining in ([1, 2, 3], [2, 3], [3]):
         fence(session)

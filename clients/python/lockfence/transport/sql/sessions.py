@@ -126,7 +126,10 @@ def _changed_relationships(
             is_whole = members == stored[state.identity]
             is_arranged = relationship.order_by or isinstance(state.dict[relationship.key], Mapping)
             has_changed_member = not changed.keys().isdisjoint(_loaded_members(state, relationship))
-            may_have_moved = (is_arranged and has_changed_member) or (is_ordered_by_links and len(members) > 1)
+            # A member that the session itself has changed does not differ from its row, but may be out of place.
+            may_be_unsorted = is_arranged and not session.expire_on_commit and relationship.key in state.unmodified
+            hides_moves = is_ordered_by_links or may_be_unsorted
+            may_have_moved = (is_arranged and has_changed_member) or (hides_moves and len(members) > 1)
             if is_whole and not may_have_moved and not (state.load_options and has_changed_member):
                 if must_shrink:
                     yield state, relationship, members
