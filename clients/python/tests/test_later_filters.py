@@ -138,6 +138,58 @@ def test_criteria_for_all_queries_cost_no_error_and_no_query(engine: Engine, ses
     assert load(session, WHOLE) is cart and ids(cart.items) == [2, 3]
 
 
+@pytest.mark.parametrize(
+    "query",
+    [
+        select(Item).join(Item.cart).options(orm.contains_eager(Item.cart).lazyload(Cart.tags)),
+        select(Item).options(orm.with_loader_criteria(Item, IS_CHEAP)),
+        CART.options(orm.with_expression(Cart.bonus, Cart.id), orm.lazyload(Cart.tags)),
+    ],
+)
+def test_a_query_that_filters_no_kept_collection_runs_once(session: Session, query: Any) -> None:
+    _cart = load_and_fence(session, WHOLE.options(orm.selectinload(Cart.items).joinedload(Item.cart)))
+    statements = []
+    event.listen(session.connection(), "before_execute", lambda *event: statements.append(event))
+    session.scalars(query).all()
+    assert len(statements) == 1
+
+
+def test_criteria_are_refused_for_a_collection_that_always_loads(session: Session) -> None:
+    _cart = load_and_fence(session)
+    with pytest.raises(RuntimeError, match=r"Cart\.tags was loaded before fence_sql"):
+        load(session, CART.options(orm.with_loader_criteria(Tag, Tag.id == 1)))
+
+
+def test_a_lazy_filter_is_tried_only_for_the_objects_of_the_session(session: Session) -> None:
+    _cart = load_and_fence(session)
+    statements = []
+    event.listen(session.connection(), "before_cursor_execute", lambda *event: statements.append(event[2]))
+    load(session, select(Cart).where(Cart.id == 2).options(orm.lazyload(Cart.items.and_(IS_CHEAP))))
+    assert not [statement for statement in statements if "FROM items" in statement]
+
+
+def test_an_option_of_the_program_is_left_alone(session: Session) -> None:
+    class Tenant(orm.UserDefinedOption):
+        context = "shop"
+
+    cart = load_and_fence(session)
+    assert load(session, CART.options(Tenant())) is cart
+
+
+def test_a_listener_for_all_sessions_keeps_its_queue(session: Session) -> None:
+    def drop_mail(session: Session, transaction: object) -> None:
+        session.info["mail"].clear()
+
+    _cart = load_and_fence(session)
+    session.info["mail"] = ["receipt"]
+    event.listen(Session, "after_transaction_end", drop_mail)
+    try:
+        load(session, CART.options(orm.selectinload(Cart.items.and_(Item.price < 50))))
+    finally:
+        event.remove(Session, "after_transaction_end", drop_mail)
+    assert session.info["mail"] == ["receipt"]
+
+
 def test_a_query_that_writes_does_so_once(session: Session) -> None:
     cart = load_and_fence(session)
     pay = text("UPDATE carts SET total = total + 1 WHERE id = 1 RETURNING id").columns(Cart.id)
@@ -151,3 +203,9 @@ def test_a_session_gets_one_listener(session: Session) -> None:
         _cart = load_and_fence(session)
         session.commit()
     assert len(session.dispatch.do_orm_execute) == 1
+
+
+def test_sqlalchemy_1_gets_no_listener(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("sqlalchemy.__version__", "1.4.54")
+    _cart = load_and_fence(session)
+    assert not session.dispatch.do_orm_execute

@@ -9,11 +9,14 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from copy import copy
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from .replaced import State, fingerprint
 from .sessions import identities, is_query_expression, stored_members
+
+EAGER = ("joined", "selectin", "subquery", "immediate", False)
 
 _by_transaction: WeakKeyDictionary[Any, Kept] = WeakKeyDictionary()
 _listened_to: WeakSet[Any] = WeakSet()
@@ -24,18 +27,27 @@ class Kept:
 
     def __init__(self, states: Sequence[State]) -> None:
         self.names = WeakKeyDictionary({state: names for state in states if (names := _filterable(state))})
+        self._attributes = {state.mapper.attrs[name] for state, names in self.names.items() for name in names}
         self._options_at_load = {state.load_options for state in self.names}
 
-    def may_be_filtered_by(self, option: Any) -> bool:
-        """SQLAlchemy has no public way to read a loader option."""
-        if _is_criteria(option):  # those for all queries, as for soft deletes, have been applied already
-            return not all(_has_criteria(options, option) for options in self._options_at_load)
-        steps = getattr(option, "context", ())
-        return any(step._extra_criteria or "eager_from_alias" in step.local_opts for step in steps)
+    def may_be_filtered_by(self, statement: Any) -> bool:
+        """Such a query runs twice, so it must name a kept attribute. SQLAlchemy has no public way to read an option."""
+        orm, options = sys.modules["sqlalchemy"].orm, statement._with_options
+        steps = [step for option in options if isinstance(option, orm.Load) for step in option.context]
+        steps = [step for step in steps if not self._attributes.isdisjoint(step.path[-2:])]
+        if any(step._extra_criteria or "eager_from_alias" in step.local_opts for step in steps):
+            return True
+        if not steps and self._attributes.isdisjoint(_eager_relationships(statement)):
+            return False
+        # The criteria for all queries, as for soft deletes, have been applied already.
+        criteria = [option for option in options if _is_criteria(option)]
+        return not all(_has_criteria(earlier, each) for each in criteria for earlier in self._options_at_load)
 
 
 def watch_queries(session: Any) -> None:
     """Until the transaction ends. The session is synchronous, and expires its objects at a commit."""
+    if sys.modules["sqlalchemy"].__version__.startswith("1."):  # its loader options have another form
+        return
     kept = _by_transaction[session.get_transaction()] = Kept(session.identity_map.all_states())
     if kept.names and session not in _listened_to:
         sys.modules["sqlalchemy"].event.listen(session, "do_orm_execute", _check_query)
@@ -44,8 +56,20 @@ def watch_queries(session: Any) -> None:
 
 def _filterable(state: State) -> set[str]:
     names = {each.key for each in state.mapper.column_attrs if is_query_expression(each)}
-    names |= {each.key for each in state.mapper.relationships if each.lazy not in ("raise", "raise_on_sql", "noload")}
+    to_many = (each for each in state.mapper.relationships if each.direction.name != "MANYTOONE")
+    names |= {each.key for each in to_many if each.lazy not in ("raise", "raise_on_sql", "noload")}
     return names.intersection(state.unmodified, state.dict)
+
+
+def _eager_relationships(statement: Any) -> list[Any]:
+    """Those that the selected classes load without an option."""
+    mappers = [sys.modules["sqlalchemy"].inspect(each) for each in _selected_classes(statement)]
+    return [each for mapper in mappers for each in mapper.relationships if each.lazy in EAGER]
+
+
+def _selected_classes(statement: Any) -> list[type]:
+    types = (column["type"] for column in getattr(statement, "column_descriptions", ()))
+    return [each for each in types if isinstance(each, type) and hasattr(each, "__mapper__")]
 
 
 def _is_criteria(option: Any) -> bool:
@@ -61,7 +85,7 @@ def _check_query(execution: Any) -> None:
     kept = _by_transaction.get(session.get_transaction()) if session.in_transaction() else None
     if not (kept and kept.names and _loads_objects(execution)):
         return
-    if not any(map(kept.may_be_filtered_by, execution.statement._with_options)):
+    if not kept.may_be_filtered_by(execution.statement):
         return
     inspect = sys.modules["sqlalchemy"].inspect
     for twin in _try_query(execution):
@@ -79,7 +103,7 @@ def _loads_objects(execution: Any) -> bool:
         return False
     if execution.is_column_load or execution.is_relationship_load or execution.load_options._populate_existing:
         return False
-    return any(isinstance(column["type"], type) for column in getattr(execution.statement, "column_descriptions", ()))
+    return bool(_selected_classes(execution.statement))
 
 
 def _try_query(execution: Any) -> list[Any]:
@@ -87,11 +111,14 @@ def _try_query(execution: Any) -> list[Any]:
     sqlalchemy, session = sys.modules["sqlalchemy"], execution.session
     if execution.load_options._autoflush:
         session._autoflush()
-    with sqlalchemy.orm.Session(info=session.info, join_transaction_mode="create_savepoint") as scratch:
+    # A listener for all sessions may empty a queue in `info` when this one's transaction ends.
+    info = {key: copy(value) if isinstance(value, list | set | dict) else value for key, value in session.info.items()}
+    with sqlalchemy.orm.Session(info=info, join_transaction_mode="create_savepoint") as scratch:
         scratch.get_bind = lambda **arguments: session.connection(bind_arguments=arguments)
         options = {"execution_options": execution.local_execution_options, "bind_arguments": execution.bind_arguments}
         _rows = scratch.execute(execution.statement, execution.parameters, **options).freeze()
-        for state in scratch.identity_map.all_states():
+        twins = [state for state in scratch.identity_map.all_states() if state.key in session.identity_map]
+        for state in twins:
             for name in _lazily_filtered(state):
                 with suppress(sqlalchemy.exc.InvalidRequestError):  # it is `raiseload`
                     getattr(state.obj(), name)
