@@ -155,6 +155,20 @@ def test_a_collection_that_never_expires_follows_the_order_of_its_own_changes(se
     fence(session)  # a collection with unflushed changes is not sorted
 
 
+def test_a_listener_for_all_sessions_finds_the_info_of_the_session(session: Session, cart: Cart) -> None:
+    def note_tenant(execution: orm.ORMExecuteState) -> None:
+        tenants.add(execution.session.info.get("tenant"))
+
+    tenants: set[str | None] = set()
+    session.info["tenant"] = "shop"
+    event.listen(Session, "do_orm_execute", note_tenant)
+    try:
+        fence(session)
+    finally:
+        event.remove(Session, "do_orm_execute", note_tenant)
+    assert tenants == {"shop"}
+
+
 def test_a_collection_loses_the_members_that_its_own_session_has_deleted(session: Session, cart: Cart) -> None:
     for remaining in ([1, 2, 3], [2, 3], [3]):
         fence(session)

@@ -9,12 +9,11 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from copy import copy
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from .replaced import State, fingerprint
-from .sessions import identities, is_query_expression, stored_members
+from .sessions import identities, is_query_expression, scratch_session, stored_members
 
 EAGER = ("joined", "selectin", "subquery", "immediate", False)
 
@@ -111,9 +110,7 @@ def _try_query(execution: Any) -> list[Any]:
     sqlalchemy, session = sys.modules["sqlalchemy"], execution.session
     if execution.load_options._autoflush:
         session._autoflush()
-    # A listener for all sessions may empty a queue in `info` when this one's transaction ends.
-    info = {key: copy(value) if isinstance(value, list | set | dict) else value for key, value in session.info.items()}
-    with sqlalchemy.orm.Session(info=info, join_transaction_mode="create_savepoint") as scratch:
+    with scratch_session(session, join_transaction_mode="create_savepoint") as scratch:
         scratch.get_bind = lambda **arguments: session.connection(bind_arguments=arguments)
         options = {"execution_options": execution.local_execution_options, "bind_arguments": execution.bind_arguments}
         _rows = scratch.execute(execution.statement, execution.parameters, **options).freeze()

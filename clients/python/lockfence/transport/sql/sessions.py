@@ -9,6 +9,7 @@ from __future__ import annotations
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from copy import copy
 from typing import Any
 
 from .replaced import State, fingerprint, reload_columns, reload_relationship, withhold
@@ -205,7 +206,7 @@ def _query_again(session: Any, state: State, relationship: Any, options: Sequenc
     if not _share_database(session, state.mapper, relationship.mapper):
         return None
     sqlalchemy = sys.modules["sqlalchemy"]
-    with sqlalchemy.orm.Session(session.connection(bind_arguments={"mapper": state.mapper})) as scratch:
+    with scratch_session(session, bind=session.connection(bind_arguments={"mapper": state.mapper})) as scratch:
         try:
             if (twin := scratch.get(state.mapper, state.identity, options=options)) is None:
                 return None
@@ -213,6 +214,12 @@ def _query_again(session: Any, state: State, relationship: Any, options: Sequenc
         except (sqlalchemy.exc.ArgumentError, sqlalchemy.exc.InvalidRequestError):  # the query was for another class
             return None
         return _places(sqlalchemy.inspect(twin), relationship)
+
+
+def scratch_session(session: Any, **settings: object) -> Any:
+    """A listener for all sessions may read its `info`, or empty a queue in it when its transaction ends."""
+    info = {key: copy(value) if isinstance(value, list | set | dict) else value for key, value in session.info.items()}
+    return sys.modules["sqlalchemy"].orm.Session(info=info, **settings)
 
 
 def stored_members(session: Any, relationship: Any, states: Sequence[State]) -> Mapping[Identity, Any]:
