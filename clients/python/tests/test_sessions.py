@@ -145,6 +145,30 @@ def test_a_collection_follows_removals_and_a_new_order(engine: Engine, session: 
     assert (len(cart.tags), ids(cart.items), cart.items[2].price) == (1, [2, 3, 1], 99)
 
 
+def test_a_collection_that_never_expires_follows_the_order_of_its_own_changes(session: Session, cart: Cart) -> None:
+    for first in (1, 2, 3):
+        fence(session)
+        assert cart.items[0].id == first
+        cart.items[0].price += 100
+        session.commit()
+    cart.items.append(Item(id=5, price=50))
+    fence(session)  # a collection with unflushed changes is not sorted
+
+
+def test_a_listener_for_all_sessions_finds_the_info_of_the_session(session: Session, cart: Cart) -> None:
+    def note_tenant(execution: orm.ORMExecuteState) -> None:
+        tenants.add(execution.session.info.get("tenant"))
+
+    tenants: set[str | None] = set()
+    session.info["tenant"] = "shop"
+    event.listen(Session, "do_orm_execute", note_tenant)
+    try:
+        fence(session)
+    finally:
+        event.remove(Session, "do_orm_execute", note_tenant)
+    assert tenants == {"shop"}
+
+
 def test_a_collection_loses_the_members_that_its_own_session_has_deleted(session: Session, cart: Cart) -> None:
     for remaining in ([1, 2, 3], [2, 3], [3]):
         fence(session)
@@ -161,6 +185,17 @@ def test_a_deleted_member_does_not_cost_a_collection_its_changes(session: Sessio
     session.commit()
     session.expire_all()
     assert ids(cart.items) == [2, 3, 5]
+
+
+def test_a_deleted_member_does_not_hide_one_that_no_longer_passes_the_filter(engine: Engine, session: Session) -> None:
+    session.expire_on_commit = False
+    cart = session.get_one(Cart, 1, options=[orm.selectinload(Cart.items.and_(Item.price < 40))])
+    session.delete(cart.items[0])
+    session.commit()
+    elsewhere(engine, lambda cart: setattr(cart.items[-1], "price", 99))
+    fence(session)
+    with pytest.raises(RuntimeError, match=WITHHELD):
+        ids(cart.items)
 
 
 def test_a_reference_follows_its_foreign_key(engine: Engine, session: Session) -> None:
@@ -275,6 +310,20 @@ def test_many_reloads_leave_few_notes(engine: Engine, session: Session, cart: Ca
         sizes.append(len(inspect(cart).info[NOTES]))
     assert sizes[1] == sizes[2]
     first["ours"] = 1
+    with pytest.raises(RuntimeError, match=f"Cart.notes {NOT_SAVED}"):
+        session.commit()
+
+
+def test_a_mutable_value_from_between_two_reloads_is_refused(engine: Engine, session: Session, cart: Cart) -> None:
+    session.expire_on_commit = False
+    kept = []
+    for number in (1, 2, 3):
+        kept.append(cart.notes)
+        with engine.begin() as other:
+            other.execute(update(Cart).values(notes={"theirs": number}))
+        fence(session)
+        session.commit()
+    kept[1]["ours"] = 1
     with pytest.raises(RuntimeError, match=f"Cart.notes {NOT_SAVED}"):
         session.commit()
 
