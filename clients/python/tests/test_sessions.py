@@ -169,6 +169,20 @@ def test_a_listener_for_all_sessions_finds_the_info_of_the_session(session: Sess
     assert tenants == {"shop"}
 
 
+def test_a_listener_for_all_sessions_sees_no_transaction_end_at_a_fence(session: Session, cart: Cart) -> None:
+    def send_mail(session: Session, transaction: object) -> None:
+        sent.extend(session.info.pop("mail", ()))
+
+    sent: list[str] = []
+    session.info["mail"] = ["receipt"]
+    event.listen(Session, "after_transaction_end", send_mail)
+    try:
+        sql.advance(session, "lock:a", 1)
+    finally:
+        event.remove(Session, "after_transaction_end", send_mail)
+    assert not sent
+
+
 def test_a_collection_loses_the_members_that_its_own_session_has_deleted(session: Session, cart: Cart) -> None:
     for remaining in ([1, 2, 3], [2, 3], [3]):
         fence(session)

@@ -217,9 +217,12 @@ def _query_again(session: Any, state: State, relationship: Any, options: Sequenc
 
 
 def scratch_session(session: Any, **settings: object) -> Any:
-    """A listener for all sessions may read its `info`, or empty a queue in it when its transaction ends."""
+    """A listener for all sessions may read its `info`, but must not take its transaction for the program's."""
     info = {key: copy(value) if isinstance(value, list | set | dict) else value for key, value in session.info.items()}
-    return sys.modules["sqlalchemy"].orm.Session(info=info, **settings)
+    scratch = sys.modules["sqlalchemy"].orm.Session(info=info, **settings)
+    for name in ("after_transaction_create", "after_begin", "after_transaction_end"):
+        setattr(scratch.dispatch, name, lambda *event: None)  # SQLAlchemy has no public way to skip a listener
+    return scratch
 
 
 def stored_members(session: Any, relationship: Any, states: Sequence[State]) -> Mapping[Identity, Any]:
