@@ -126,7 +126,8 @@ def test_a_group_that_starts_again_keeps_its_deadline(topology, workers, name):
         started = time.monotonic()
         me.send("acquire_all", names=names, ttl=HOUR, wait=2500)
         eventually(lambda: topology.take_away(broken) or me.has_result(within=0.2))
-        with raises("^LockHeld"):
+        # Go's context can end during the first round trip of a new start, before the server has refused anything.
+        with raises("^LockHeld|^NoQuorum: .* has not answered" if me.library == "go" else "^LockHeld"):
             me.result()
         assert time.monotonic() - started > 2.45
         eventually(lambda: topology.count(broken, "holders") == 0)
