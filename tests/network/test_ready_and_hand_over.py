@@ -86,7 +86,8 @@ def test_a_replica_is_ready_when_the_data_is_on_its_disk(network: Network, bound
     replica.start()
     await_reason(fleet, replica, "full sync")
 
-    replica.redis.config_set("rdb-key-save-delay", NEVER_US)
+    # With a preamble, Valkey 9.1 and later take the file of the sync as their AOF, and have nothing to write.
+    replica.redis.config_set("rdb-key-save-delay", NEVER_US, "aof-use-rdb-preamble", "no")
     primary.redis.config_set("rdb-key-save-delay", 0)
     primary.ask("CLIENT", "KILL", "TYPE", "replica")
     await_reason(fleet, replica, "still writing its AOF")
