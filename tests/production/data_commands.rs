@@ -10,7 +10,7 @@ use lockfence_testkit::{
 use crate::LONG_MS;
 
 const LOCK: &str = "lock";
-const KEYS: [&str; 13] = [
+const KEYS: [&str; 15] = [
     "SET string 10",
     "HSET hash a 1 b 2",
     "RPUSH list a b c",
@@ -23,6 +23,8 @@ const KEYS: [&str; 13] = [
     "XGROUP CREATE stream group 0",
     "XREADGROUP GROUP group reader COUNT 1 STREAMS stream >",
     "ARSET array 0 1 2",
+    "PHSET paths a FIELDS 1 x 1",
+    "HIMPORT PREPARE fields a b",
     "VADD vectors VALUES 2 1 2 a",
 ];
 const LIBRARY: &str = "#!lua name=library
@@ -77,7 +79,7 @@ impl Catalogue {
     /// The command or subcommand of a call, if the server has it.
     fn name_of(&self, call: &str) -> Option<String> {
         let words: Vec<_> = call.split(' ').take(2).map(str::to_lowercase).collect();
-        let has_subcommands = self.0.contains_key(&format!("{}|help", words[0]));
+        let has_subcommands = self.0.keys().any(|name| name.starts_with(&format!("{}|", words[0])));
         let name = if has_subcommands { words.join("|") } else { words[0].clone() };
         self.0.contains_key(&name).then_some(name)
     }
