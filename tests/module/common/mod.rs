@@ -253,6 +253,7 @@ pub(crate) fn acquire_soon(conn: &mut Conn, lock: &str, owner: &str) -> u64 {
 pub(crate) fn put_tokens_ahead(conn: &mut Conn, lock: &str) {
     for _ in 0..15 {
         use_once(conn, lock);
-        cmd!(conn, "DEBUG", "RELOAD").ok();
+        // Redis 8.12 refuses it until the child of an earlier backup has been collected.
+        wait_until("a reload", SOON, || cmd!(conn, "DEBUG", "RELOAD"), |reply| !reply.is_err()).ok();
     }
 }
