@@ -1,5 +1,5 @@
 //! Compares a lock and its queue with a simple model (vectors of holders and waiters) over random steps. A second lock gets
-//! only the replicated changes, as a replica does, and must always be equal.
+//! only the replicated changes, as a replica does, and must always be equal. The rules that the model lacks follow one by one.
 #![allow(clippy::unwrap_used, clippy::panic, clippy::indexing_slicing, reason = "tests")]
 
 use std::collections::BTreeMap;
@@ -8,8 +8,11 @@ use lockfence_core::clock::{Instant, Now, Ttl, Wall};
 use lockfence_core::codec::{Change, Changes, read_changes};
 use lockfence_core::error::Refusal;
 use lockfence_core::ids::{Mode, Owner, Token};
+use lockfence_core::limits::{GRANTS_AT_ONCE, TTL_MS_MAX};
 use lockfence_core::lock::Lock;
-use lockfence_core::queue::{self, Outcome, Place, Waiter};
+use lockfence_core::notice::Notice;
+use lockfence_core::queue::{self, Contention, Grant, Outcome, Place, Waiter};
+use lockfence_core::recovery::Status;
 use lockfence_core::request::{Acquire, Break, Wait};
 use lockfence_core::token::Issuer;
 use lockfence_core::transaction::{Transaction, contention, next_check};
@@ -612,5 +615,158 @@ fn compare_after_each(steps: &[Step]) {
 fn a_lock_has_at_most_a_million_holders() {
     for mode in [Mode::Shared, Mode::Limit(1_000_000)] {
         assert_eq!([4096, 999_999, 1_000_000].map(|live| mode.must_leave(mode, live)), [0, 0, 1]);
+    }
+}
+
+impl Core {
+    /// A lock that has had these requests.
+    fn after(requests: &[&str]) -> Self {
+        let mut core = World::new().core;
+        for request in requests {
+            core.ask(request);
+        }
+        core
+    }
+
+    /// `LOCK.ACQUIRE` with these arguments after the key.
+    fn ask(&mut self, text: &str) -> Option<Grant> {
+        let words: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
+        let request = Acquire::parse(&words, 1..=TTL_MS_MAX).unwrap();
+        let grant = self.run(|transaction| transaction.acquire(&request)).unwrap();
+        if grant.is_none() && request.queues() {
+            self.enqueue(self.replies.len() + self.queues.len(), &request);
+        }
+        grant
+    }
+
+    fn pass_without_timer(&mut self, ms: u64) {
+        let mono = self.now.mono.plus_ms(ms);
+        self.now = Now { mono, wall: self.now.wall_of(mono) };
+    }
+
+    fn changes_of<R>(&mut self, work: impl FnOnce(&mut Transaction<'_, usize>) -> R) -> Changes {
+        self.run(|transaction| {
+            work(transaction);
+            transaction.changes.clone()
+        })
+    }
+}
+
+fn owner(name: &str) -> Owner<'_> {
+    Owner::new(name.as_bytes()).unwrap()
+}
+
+#[test]
+fn an_expired_place_is_lost_even_if_the_timer_is_late() {
+    let mut core = Core::after(&["a 1000", "b 1000 KEEP 10", "c 1000 WAIT 500"]);
+    core.pass_without_timer(10);
+    core.ask("b 1000 KEEP 10");
+    core.run(|transaction| transaction.release(owner("a")));
+    assert_eq!(core.run(|transaction| transaction.contention()).owner.as_deref(), Some(&b"c"[..]));
+}
+
+#[test]
+fn one_pass_over_a_queue_grants_or_removes_only_a_batch() {
+    for option in ["WAIT 500", "KEEP 10"] {
+        let mut core = Core::after(&["writer 10"]);
+        (0..GRANTS_AT_ONCE + 3).for_each(|reader| _ = core.ask(&format!("{reader} 1000 SHARED {option}")));
+        core.pass_without_timer(10);
+        core.run(|transaction| transaction.serve_queue());
+        assert_eq!(core.queues.len(), 3, "{option}");
+    }
+}
+
+#[test]
+fn a_queue_is_not_served_before_the_quarantine_ends() {
+    let mut core = Core::after(&["a 10", "b 1000 WAIT 500"]);
+    core.pass_without_timer(10);
+    for (left_ms, waiters) in [(1, 1), (0, 0)] {
+        core.run(|transaction| {
+            transaction.quarantine_ends = transaction.now.mono.plus_ms(left_ms);
+            transaction.serve_queue();
+        });
+        assert_eq!(core.queues.len(), waiters);
+    }
+}
+
+#[test]
+fn a_waiter_that_leaves_is_told_the_holder_and_how_many_others_wait() {
+    let mut core = Core::after(&["a 1000", "b 1000 WAIT 500", "c 1000 WAIT 500", "d 1000 WAIT 500"]);
+    let outcome = core.run(|transaction| {
+        transaction.release(owner("c"));
+        transaction.answers[0].outcome.clone()
+    });
+    assert_eq!(
+        outcome,
+        Outcome::NotGranted(Contention { ttl_ms: 1000, owner: Some((*b"a").into()), waiters: 2 })
+    );
+}
+
+#[test]
+fn a_semaphore_reports_its_free_slots_unless_another_owner_waits() {
+    let mut core = Core::after(&["writer 10", "a 1000 LIMIT 3 KEEP 500"]);
+    core.pass_without_timer(10);
+    assert_eq!(core.ask("a 1000 LIMIT 3").unwrap().available, Some(2));
+    assert_eq!(core.ask("a 1000 LIMIT 5").unwrap().available, Some(4), "a renewal");
+    core.ask("writer 10 WAIT 500");
+    assert_eq!(core.ask("a 1000 LIMIT 5").unwrap().available, Some(0));
+}
+
+#[test]
+fn a_repeated_request_that_would_end_no_later_leaves_the_lease_as_it_is() {
+    let mut core = Core::after(&["a 1000"]);
+    let before = core.lock.clone();
+    core.pass_without_timer(400);
+    assert!(core.ask("a 600").unwrap().renewed);
+    assert_eq!(core.lock, before);
+}
+
+#[test]
+fn a_holder_is_raised_to_its_mintoken_unless_another_holder_may_have_that() {
+    for (asked, raised) in [(0, 0), (1, 3), (2, 3), (5, 5)] {
+        let mut core = Core::after(&["a 1000 SHARED", "b 1000 SHARED", "c 1000 SHARED"]);
+        let first = core.lock.counter() - 2;
+        let grant = core.ask(&format!("a 1000 SHARED MINTOKEN {}", first + asked)).unwrap();
+        assert_eq!(grant.token.get() - first, raised, "{asked}");
+    }
+}
+
+#[test]
+fn a_grant_reports_the_expired_lease_that_it_removes() {
+    for (first, mode) in [("a 10", Mode::Exclusive), ("a 10 SHARED", Mode::Shared)] {
+        let mut core = Core::after(&[first]);
+        core.pass_without_timer(10);
+        let request = Acquire { mode, ..Acquire::new(owner("b"), Ttl::from_ms(10).unwrap()) };
+        let notices = core.changes_of(|transaction| transaction.acquire(&request)).notices;
+        assert!(matches!(notices[..], [Notice::Expired(_), Notice::Granted]), "{notices:?}");
+    }
+}
+
+#[test]
+fn a_break_reports_and_fences_the_holders_up_to_its_token() {
+    let mut core = Core::after(&["a 1000 SHARED", "b 1000 SHARED"]);
+    for token in [core.lock.counter() - 1, core.lock.counter()] {
+        let max_token = Token::new(token);
+        let notices = core.changes_of(|transaction| transaction.break_holders(Break { max_token })).notices;
+        assert!(matches!(&notices[..], [Notice::Broken(lease)] if lease.token == token), "{notices:?}");
+        assert!(core.lock.check(max_token.unwrap(), core.now.mono).is_err());
+    }
+}
+
+#[test]
+fn a_break_that_has_no_token_to_fence_changes_nothing() {
+    for (mut core, max_token) in [(Core::after(&[]), None), (Core::after(&["a 1000"]), Token::new(1))] {
+        assert!(core.changes_of(|transaction| transaction.break_holders(Break { max_token })).is_empty());
+    }
+}
+
+#[test]
+fn a_former_owner_is_noted_as_broken_only_if_the_new_one_has_another_token() {
+    for raise in [0, 1] {
+        let mut core = Core::after(&["a 1000"]);
+        let (ttl, min) = (Ttl::from_ms(1000).unwrap(), Token::new(core.lock.counter() + raise));
+        let memos =
+            core.changes_of(|transaction| transaction.rename((owner("a"), owner("b")), ttl, min)).memos;
+        assert_eq!(memos.iter().any(|memo| memo.status == Status::Broken), raise > 0);
     }
 }
