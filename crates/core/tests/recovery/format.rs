@@ -5,7 +5,7 @@ use lockfence_core::event::Lease;
 use lockfence_core::ids::Mode;
 use lockfence_core::lock::{Holder, Lock};
 use lockfence_core::owner::OwnerName;
-use lockfence_core::recovery::{Doubt, Ledger, Memo, Status};
+use lockfence_core::recovery::{Doubt, Ledger, Memo, OwnerId, Status};
 use lockfence_core::step_aside::{Position, Unsaved};
 use lockfence_core::token::Issuer;
 use lockfence_core::transaction::recovered;
@@ -153,6 +153,38 @@ fn a_damaged_file_keeps_what_can_be_read_and_waits_for_the_rest() {
     assert_eq!(outcome(&changed(64 + 39, 0xff), BOOT, NOW), (5, Some(Doubt::Damaged), 60_000), "a size");
     assert_eq!(outcome(&changed(0, b'?'), BOOT, NOW), (0, Some(Doubt::Damaged), 90_000), "the header");
     assert_eq!(outcome(&changed(7, b'3'), BOOT, NOW), (0, Some(Doubt::UnknownVersion), 90_000));
+}
+
+#[test]
+fn a_file_that_was_cut_between_two_entries_is_damaged() {
+    assert_eq!(outcome(&FIXTURE[..128], BOOT, NOW), (1, Some(Doubt::Damaged), 60_000));
+}
+
+#[test]
+fn each_doubt_names_its_cause() {
+    assert_eq!(
+        [Doubt::HostCrashed, Doubt::Damaged, Doubt::UnknownVersion].map(|doubt| doubt.to_string()),
+        ["the host has crashed", "it is damaged", "a newer lockfence wrote it"]
+    );
+}
+
+#[test]
+fn a_lease_is_read_only_before_its_end() {
+    let locks_after = |ms| {
+        let mono = NOW.mono.plus_ms(ms);
+        outcome(FIXTURE, BOOT, Now { mono, wall: NOW.wall_of(mono) }).0
+    };
+    assert_eq!([4999, 5000].map(locks_after), [5, 2]);
+}
+
+#[test]
+fn a_stand_in_is_named_after_the_owner_in_the_file_and_no_such_name_has_that_id() {
+    let (_, _, memo) = memos().next().unwrap();
+    let id = u64::from_le_bytes(FIXTURE[64 + 8..][..8].try_into().unwrap());
+    let names = [id, id + 1].map(|id| format!("stand-in/{id:016x}"));
+    let lock = recovered(&Lock::default(), vec![memo], &Issuer::default(), NOW);
+    assert_eq!(*lock.holders().next().unwrap().owner.bytes(), *names[0].as_bytes());
+    assert!(names.iter().all(|name| OwnerId::of(OwnerName::new(name.as_bytes())) != memo.owner));
 }
 
 #[test]

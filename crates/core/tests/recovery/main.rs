@@ -5,7 +5,27 @@ mod format;
 mod life_cycle;
 mod simulation;
 
+use lockfence_core::event::{Event, Lease};
+use lockfence_core::ids::Mode;
+use lockfence_core::lock::{Holder, Lock};
+use lockfence_core::owner::OwnerName;
 use lockfence_core::recovery::Storage;
+
+use crate::format::NOW;
+
+/// A reader whose lease begins at [`NOW`].
+fn holder(owner: &str, token: u64, length_ms: u64) -> Holder<'_> {
+    let lease = Lease { ends: NOW.mono.plus_ms(length_ms), length_ms };
+    Holder { owner: OwnerName::new(owner.as_bytes()), token, mode: Mode::Shared, since: NOW.mono, lease }
+}
+
+fn held_by(holders: &[Holder<'_>]) -> Lock {
+    let mut lock = Lock::default();
+    for &Holder { owner, token, mode, since, lease } in holders {
+        lock.apply(&Event::Granted { owner, token, mode, at: since, lease });
+    }
+    lock
+}
 
 /// A file in memory.
 #[derive(Debug, Default)]

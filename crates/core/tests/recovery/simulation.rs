@@ -1,19 +1,22 @@
 //! One server that crashes, loses power and evicts locks at random. A model keeps the leases that clients were told they have.
+//! The rules for stand-ins follow one by one.
 
 use std::collections::BTreeMap;
 
 use lockfence_core::clock::{Instant, Now, Ttl, Wall};
 use lockfence_core::codec::{Changes, read_lock, write_lock};
+use lockfence_core::event::Lease;
 use lockfence_core::ids::{Mode, Owner};
-use lockfence_core::lock::Lock;
+use lockfence_core::lock::{Holder, Lock};
 use lockfence_core::owner::OwnerName;
-use lockfence_core::recovery::{Doubt, Ledger};
+use lockfence_core::recovery::{Doubt, Ledger, Memo};
 use lockfence_core::request::{Acquire, Break};
 use lockfence_core::token::Issuer;
-use lockfence_core::transaction::Transaction;
+use lockfence_core::transaction::{Transaction, recovered};
 use lockfence_testkit::Random;
 
-use crate::Memory;
+use crate::format::NOW;
+use crate::{Memory, held_by, holder};
 
 const LOCKS: [&[u8]; 3] = [b"short", b"a name that needs a second cell", &[b'x'; 1000]];
 const CLIENTS: [&str; 4] = ["a", "b", "web-17:4711", "web-18:4711"];
@@ -217,4 +220,99 @@ fn no_crash_or_eviction_withholds_a_free_lock() {
             }
         }
     }
+}
+
+fn memo(owner: &str, token: u64, length_ms: u64) -> Memo {
+    Memo::of(&holder(owner, token, length_ms))
+}
+
+/// The holders after a start that finds this record and this file: each name up to its slash, and the length of its lease.
+fn holders_after_start(record: &[Holder<'_>], file: &[Memo]) -> Vec<String> {
+    let describe = |holder: Holder<'_>| {
+        let name = String::from_utf8(holder.owner.bytes().to_vec()).unwrap();
+        format!("{} {}", name.split('/').next().unwrap(), holder.lease.length_ms)
+    };
+    recovered(&held_by(record), file.to_vec(), &Issuer::default(), NOW).live(NOW.mono).map(describe).collect()
+}
+
+#[test]
+fn the_latest_memo_sets_the_lease_unless_an_earlier_version_ends_later() {
+    for (left_ms, kept_ms) in [(199, 200), (200, 200), (201, 900)] {
+        let lease = Lease { ends: NOW.mono.plus_ms(left_ms), length_ms: 900 };
+        let earlier = Holder { lease, ..holder("a", 1, 0) };
+        assert_eq!(holders_after_start(&[earlier], &[memo("a", 1, 200)]), [format!("a {kept_ms}")]);
+        let stand_in = [format!("stand-in {kept_ms}")];
+        assert_eq!(holders_after_start(&[earlier], &[memo("b", 1, 200)]), stand_in, "a new owner");
+        assert_eq!(
+            holders_after_start(&[], &[Memo::of(&earlier), memo("a", 2, 200)]),
+            stand_in,
+            "a new grant"
+        );
+    }
+}
+
+#[test]
+fn a_stand_in_takes_a_lease_that_the_record_has_missed_but_not_one_that_it_has_ended() {
+    let file = [memo("a", 2, 200)];
+    assert_eq!(holders_after_start(&[holder("a", 2, 0)], &file), ["stand-in 200"], "a renewal");
+    assert_eq!(holders_after_start(&[holder("b", 1, 100)], &file), ["b 100", "stand-in 200"]);
+    assert_eq!(holders_after_start(&[holder("b", 3, 100)], &file), ["b 100"]);
+}
+
+#[test]
+fn a_broken_lease_ends_its_holder_but_not_another_lease_with_its_token() {
+    let (record, broken) = ([holder("a", 1, 100)], memo("a", 1, 100).broken());
+    assert!(holders_after_start(&record, &[broken]).is_empty());
+    let file = [memo("b", 1, 100).broken(), memo("c", 1, 200)];
+    assert_eq!(holders_after_start(&record, &file), ["stand-in 200"]);
+}
+
+#[test]
+fn only_leases_that_can_share_the_lock_with_the_latest_get_a_stand_in() {
+    use Mode::{Exclusive, Limit, Shared};
+    for (earlier, latest, stand_ins) in
+        [(Exclusive, Exclusive, 1), (Shared, Exclusive, 1), (Limit(2), Shared, 1), (Shared, Shared, 2)]
+    {
+        let file =
+            [Holder { mode: earlier, ..holder("a", 1, 100) }, Holder { mode: latest, ..holder("b", 2, 100) }];
+        let lock = recovered(&Lock::default(), file.iter().map(Memo::of).collect(), &Issuer::default(), NOW);
+        assert_eq!((lock.grants(), lock.mode()), (stand_ins, latest), "{earlier:?}");
+    }
+}
+
+#[test]
+fn a_stand_in_has_a_higher_token_than_the_lost_lease() {
+    assert_eq!(recovered(&Lock::default(), vec![memo("a", 5, 100)], &Issuer::default(), NOW).counter(), 6);
+}
+
+/// A server that has crashed after this request for the first lock.
+fn crashed_after(request: &Acquire<'_>) -> Server {
+    let mut server = Server::new();
+    server.transact(LOCKS[0], |lock| lock.acquire(request)).unwrap().unwrap();
+    server.crash();
+    server
+}
+
+#[test]
+fn an_owner_replaces_its_stand_in_only_in_the_same_mode_and_after_the_quarantine() {
+    let request = Acquire::new(Owner::new(b"a").unwrap(), Ttl::from_ms(100).unwrap());
+    for (mode, quarantine_ms, is_granted) in
+        [(Mode::Shared, 0, false), (Mode::Exclusive, 1, false), (Mode::Exclusive, 0, true)]
+    {
+        let grant = crashed_after(&request).transact(LOCKS[0], |lock| {
+            lock.quarantine_ends = lock.now.mono.plus_ms(quarantine_ms);
+            lock.acquire(&Acquire { mode, ..request })
+        });
+        assert_eq!(grant.unwrap().is_some(), is_granted, "{mode:?} {quarantine_ms}");
+    }
+}
+
+#[test]
+fn a_stand_in_follows_a_change_of_owner_and_its_ttl() {
+    let [old, new] = [b"a", b"b"].map(|name| Owner::new(name).unwrap());
+    crashed_after(&Acquire::new(old, Ttl::from_ms(100).unwrap())).transact(LOCKS[0], |lock| {
+        assert_eq!(lock.rename((old, new), Ttl::from_ms(500).unwrap(), None), Ok(false));
+        assert_eq!([old, new].map(|owner| lock.is_held_by(OwnerName::new(owner.bytes()))), [false, true]);
+        assert_eq!(lock.contention().ttl_ms, 500);
+    });
 }
