@@ -677,6 +677,12 @@ fn one_pass_over_a_queue_grants_or_removes_only_a_batch() {
 }
 
 #[test]
+fn the_timer_leaves_a_queue_alone_until_its_next_waiter_fits() {
+    let core = Core::after(&["a 100", "b 1000 WAIT 500"]);
+    assert_eq!([99, 100].map(|ms| core.queues.due_checks(core.now.mono.plus_ms(ms), 10).len()), [0, 1]);
+}
+
+#[test]
 fn a_queue_is_not_served_before_the_quarantine_ends() {
     let mut core = Core::after(&["a 10", "b 1000 WAIT 500"]);
     core.pass_without_timer(10);
