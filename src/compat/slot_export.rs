@@ -31,12 +31,23 @@ pub(crate) fn migration_changed(&Event { ctx, step, .. }: &Event) {
             state::with(|state| state.slot_exports += 1);
             check_settings(ctx);
         }
-        EXPORT_ABORTED | EXPORT_COMPLETED => state::with(|state| {
-            state.slot_exports = state.slot_exports.saturating_sub(1);
-            state.watches_io_threads &= state.slot_exports > 0;
-        }),
+        EXPORT_ABORTED => {
+            if state::with(|state| state.has_closed_exports) {
+                log(Level::Warning, STOPPED);
+            }
+            export_ended();
+        }
+        EXPORT_COMPLETED => export_ended(),
         _ => {}
     }
+}
+
+fn export_ended() {
+    state::with(|state| {
+        state.slot_exports = state.slot_exports.saturating_sub(1);
+        state.watches_io_threads &= state.slot_exports > 0;
+        state.has_closed_exports &= state.slot_exports > 0;
+    });
 }
 
 /// Starts watching the I/O threads if they are enabled while slots are being exported.
@@ -61,12 +72,9 @@ pub(crate) fn end_turn(ctx: Ctx) {
     }
 }
 
-/// Closes the export connections.
+/// Closes the export connections. The server aborts each export at once, or later if a thread is reading from its connection.
 /// `CLUSTER CANCELSLOTMIGRATIONS` is unsafe, because it would also resume writes while the target is taking over the slots.
 fn stop_exports(ctx: Ctx) {
-    let running = state::with(|state| state.slot_exports);
+    state::with(|state| state.has_closed_exports = true);
     ctx.call_with(c"E", c"CLIENT", &[b"KILL", b"FLAGS", b"E"]);
-    if state::with(|state| state.slot_exports < running) {
-        log(Level::Warning, STOPPED);
-    }
 }

@@ -25,6 +25,15 @@ fn start_threads(node: &Server) {
     }
 }
 
+/// Starts the threads in a pause, during which the target sends the acknowledgement that it repeats every second.
+fn start_threads_with_unread_input(node: &Server) {
+    let mut conn = node.connect();
+    cmd!(conn, "MULTI").ok();
+    cmd!(conn, "DEBUG", "SLEEP", "1.5").no_err();
+    cmd!(conn, "CONFIG", "SET", "io-threads", 2, "io-threads-always-active", "yes").no_err();
+    cmd!(conn, "EXEC").no_err();
+}
+
 fn begin_export(cluster: &Cluster, from: usize) {
     cluster.begin_atomic_move(key_slot(LOCK.as_bytes()), from, 1 - from);
 }
@@ -76,6 +85,14 @@ fn active_threads_lose_no_renewal_and_no_write() {
 #[ignore = "long: make test-all"]
 fn threads_that_start_during_the_snapshot_lose_nothing() {
     on_valkey_9(|cluster| write_during_export(cluster, |_| (), start_threads));
+}
+
+/// The server closes a connection later if one of its threads is reading from it.
+#[test]
+#[ignore = "long: make test-all"]
+fn the_log_says_why_a_migration_failed_while_a_thread_read_from_the_target() {
+    let cluster = Cluster::builder(ServerKind::Valkey91).primaries(2).start();
+    write_during_export(&cluster, |_| (), start_threads_with_unread_input);
 }
 
 /// Both need the server's event before it sleeps, for which a module has only one handler.
