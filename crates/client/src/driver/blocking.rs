@@ -38,7 +38,8 @@ pub(crate) fn reading_runtime() -> Option<Handle> {
 
 /// Whether the caller's runtime is dropping its tasks.
 pub(crate) fn is_runtime_ending() -> bool {
-    ENDED.get().is_some_and(|(id, _)| runtime_here().is_some_and(|runtime| runtime.id() == id))
+    // The first condition spares nearly every request the clone of a handle.
+    ENDED.get().is_some() && runtime_here().as_ref().and_then(ended_at).is_some()
 }
 
 /// When this thread first noted the end of `runtime`, if it has.

@@ -8,16 +8,10 @@ use futures_util::future::join_all;
 
 use super::client_state::ClientState;
 use super::lock::Lock;
-use super::releases::Of;
 use crate::driver::{self, Turn};
 
 /// How long the end of a runtime waits for a release. It may have to connect first, perhaps to a distant server.
 pub(super) const RELEASE_WITHIN: Duration = Duration::from_secs(3);
-
-/// Whose leases are released if this thread drops the guard of `lock`.
-pub(super) fn dropped_by(lock: &Lock) -> Of {
-    if lock.runtime.as_ref().and_then(driver::ended_at).is_some() { Of::Exit } else { Of::Caller }
-}
 
 /// Makes the end of the runtime that acquired `lock` wait for its release, as the end of `main` then does. If that runtime has
 /// ended already, this waits.

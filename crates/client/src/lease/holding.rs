@@ -96,7 +96,9 @@ impl Drop for Holding {
         }
         // Only a broken lock may delay the exit for its release. After other losses, the nodes may be unresponsive.
         let may_delay_exit = matches!(self.lock.lease.loss(), None | Some(Lost::Broken(_) | Lost::Released));
-        self.order(Order::Release(Request::new(&self.lock, exit::dropped_by(&self.lock), None)));
+        let runtime_has_ended = self.lock.runtime.as_ref().and_then(driver::ended_at).is_some();
+        let of = if runtime_has_ended { Of::Exit } else { Of::Caller };
+        self.order(Order::Release(Request::new(&self.lock, of, None)));
         if may_delay_exit {
             exit::await_release(&self.lock, exit::RELEASE_WITHIN);
         }

@@ -344,15 +344,28 @@ mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::{TcpListener, TcpStream};
 
+    use futures_util::FutureExt as _;
+
     use super::*;
-    use crate::driver::block_on;
+    use crate::driver::{block_on, note_end_of};
     use crate::transport::stream::Socket;
 
-    /// The failure of a request if the server sends these bytes and closes the connection.
-    fn answered_by(bytes: &'static [u8]) -> FailureKind {
+    fn connected() -> (TcpListener, TcpStream) {
         let server = TcpListener::bind("127.0.0.1:0").unwrap();
         let socket = TcpStream::connect(server.local_addr().unwrap()).unwrap();
         socket.set_nonblocking(true).unwrap();
+        (server, socket)
+    }
+
+    fn ending_runtime() -> runtime::Runtime {
+        let ending = runtime::Builder::new_current_thread().enable_io().build().unwrap();
+        note_end_of(ending.handle());
+        ending
+    }
+
+    /// The failure of a request if the server sends these bytes and closes the connection.
+    fn answered_by(bytes: &'static [u8]) -> FailureKind {
+        let (server, socket) = connected();
         std::thread::spawn(move || {
             let (mut connection, _) = server.accept().unwrap();
             let _ = connection.read(&mut [0; 1_024]);
@@ -373,15 +386,9 @@ mod tests {
 
     #[test]
     fn the_keeper_reads_for_a_runtime_that_ends() {
-        use futures_util::FutureExt as _;
-
-        let server = TcpListener::bind("127.0.0.1:0").unwrap();
-        let socket = TcpStream::connect(server.local_addr().unwrap()).unwrap();
-        socket.set_nonblocking(true).unwrap();
+        let ((_server, socket), ending) = (connected(), ending_runtime());
         let connection = Connection::new(|_| Socket::new(socket));
-        let ending = runtime::Builder::new_current_thread().enable_io().build().unwrap();
         let (_entered, ping) = (ending.enter(), Request::plain(["PING"], Duration::MAX));
-        crate::driver::note_end_of(ending.handle());
         assert!(connection.send(&ping, ping.limit(), false).now_or_never().is_none());
         let readers = Vec::from_iter(connection.queue.lock().readers.iter().map(|reader| reader.runtime));
         assert_eq!(readers, [Keeper::current().runtime().unwrap().id()]);
@@ -390,15 +397,9 @@ mod tests {
     /// The process may exit before the keeper runs again.
     #[test]
     fn a_request_from_a_runtime_that_ends_is_written_at_once() {
-        use futures_util::FutureExt as _;
-
-        let server = TcpListener::bind("127.0.0.1:0").unwrap();
-        let socket = TcpStream::connect(server.local_addr().unwrap()).unwrap();
-        socket.set_nonblocking(true).unwrap();
+        let ((_server, socket), ending) = (connected(), ending_runtime());
         let connection = Connection::new(|_| Socket::new(socket));
-        let ending = runtime::Builder::new_current_thread().enable_io().build().unwrap();
         let (_entered, ping) = (ending.enter(), Request::plain(["PING"], Duration::MAX));
-        crate::driver::note_end_of(ending.handle());
         for _ in 0..BATCH {
             assert!(connection.send(&ping, ping.limit(), false).now_or_never().is_none());
             assert!(connection.queue.lock().unwritten.is_empty());
@@ -428,12 +429,8 @@ mod tests {
 
     #[test]
     fn a_request_from_a_blocked_runtime_is_written_if_it_comes_during_the_keepers_look() {
-        use futures_util::FutureExt as _;
-
         Keeper::current().runtime().unwrap();
-        let server = TcpListener::bind("127.0.0.1:0").unwrap();
-        let socket = TcpStream::connect(server.local_addr().unwrap()).unwrap();
-        socket.set_nonblocking(true).unwrap();
+        let (server, socket) = connected();
         let ((mut peer, _), (pause_next, pauses)) = (server.accept().unwrap(), std::sync::mpsc::channel());
         peer.set_read_timeout(Some(Duration::from_secs(3))).unwrap();
         let connection = Connection::new(|_| Pausing(Socket::new(socket), pauses));
