@@ -155,18 +155,33 @@ def test_a_collection_that_never_expires_follows_the_order_of_its_own_changes(se
     fence(session)  # a collection with unflushed changes is not sorted
 
 
-def test_a_listener_for_all_sessions_finds_the_info_of_the_session(session: Session, cart: Cart) -> None:
+def test_a_listener_for_all_sessions_finds_what_the_program_put_on_the_session(session: Session, cart: Cart) -> None:
     def note_tenant(execution: orm.ORMExecuteState) -> None:
-        tenants.add(execution.session.info.get("tenant"))
+        tenants.update([execution.session.info["tenant"], execution.session.tenant])
 
-    tenants: set[str | None] = set()
-    session.info["tenant"] = "shop"
+    tenants: set[str] = set()
+    session.info["tenant"] = session.tenant = "shop"
     event.listen(Session, "do_orm_execute", note_tenant)
     try:
         fence(session)
     finally:
         event.remove(Session, "do_orm_execute", note_tenant)
     assert tenants == {"shop"}
+
+
+def test_a_listener_for_all_sessions_can_add_another(session: Session, cart: Cart) -> None:
+    def watch(execution: orm.ORMExecuteState) -> None:
+        event.listen(execution.session, "after_transaction_end", lambda *event: None)
+        watched.add(execution.session)
+
+    watched: set[Session] = set()
+    session.expire_on_commit = False  # only then does the fence check the collection's order in a scratch session
+    event.listen(Session, "do_orm_execute", watch)
+    try:
+        fence(session)
+    finally:
+        event.remove(Session, "do_orm_execute", watch)
+    assert watched - {session}
 
 
 def test_a_listener_for_all_sessions_sees_no_transaction_end_at_a_fence(session: Session, cart: Cart) -> None:

@@ -217,12 +217,17 @@ def _query_again(session: Any, state: State, relationship: Any, options: Sequenc
 
 
 def scratch_session(session: Any, **settings: object) -> Any:
-    """A listener for all sessions may read its `info`, but must not take its transaction for the program's."""
-    info = {key: copy(value) if isinstance(value, list | set | dict) else value for key, value in session.info.items()}
-    scratch = sys.modules["sqlalchemy"].orm.Session(info=info, **settings)
+    """A listener for all sessions may read what the program has put on its own, but must not see this transaction."""
+    scratch = sys.modules["sqlalchemy"].orm.Session(info=_copies(session.info), **settings)
+    vars(scratch).update(_copies({name: value for name, value in vars(session).items() if not hasattr(scratch, name)}))
     for name in ("after_transaction_create", "after_begin", "after_transaction_end"):
-        setattr(scratch.dispatch, name, lambda *event: None)  # SQLAlchemy has no public way to skip a listener
+        # SQLAlchemy has no public way to skip the listeners of the class.
+        getattr(scratch.dispatch, name).for_modify(scratch.dispatch).parent_listeners = ()
     return scratch
+
+
+def _copies(values: Mapping[Any, Any]) -> dict[Any, Any]:
+    return {key: copy(value) if isinstance(value, list | set | dict) else value for key, value in values.items()}
 
 
 def stored_members(session: Any, relationship: Any, states: Sequence[State]) -> Mapping[Identity, Any]:
