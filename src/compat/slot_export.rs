@@ -62,8 +62,8 @@ pub(crate) fn check_settings(ctx: Ctx) {
     before_sleep::request();
 }
 
-/// Stops the exports if I/O threads are active. The before-sleep event is early enough: the server activates
-/// threads when it wakes, but hands them output only after this event.
+/// Stops the exports if I/O threads are active. The before-sleep event is early enough: they may have sent changes in
+/// this turn of the event loop, but the target cannot take over the slots before a later one.
 pub(crate) fn end_turn(ctx: Ctx) {
     if state::with(|state| state.watches_io_threads)
         && ctx.server_info(c"server", c"io_threads_active").as_deref() == Some("1")
@@ -75,6 +75,9 @@ pub(crate) fn end_turn(ctx: Ctx) {
 /// Closes the export connections. The server aborts each export at once, or later if a thread is reading from its connection.
 /// `CLUSTER CANCELSLOTMIGRATIONS` is unsafe, because it would also resume writes while the target is taking over the slots.
 fn stop_exports(ctx: Ctx) {
-    state::with(|state| state.has_closed_exports = true);
-    ctx.call_with(c"E", c"CLIENT", &[b"KILL", b"FLAGS", b"E"]);
+    let had_closed = state::with(|state| std::mem::replace(&mut state.has_closed_exports, true));
+    // An export that is still connecting has no client to close.
+    if ctx.call_with(c"E", c"CLIENT", &[b"KILL", b"FLAGS", b"E"]).is_null_or_zero() {
+        state::with(|state| state.has_closed_exports = had_closed);
+    }
 }

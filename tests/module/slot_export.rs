@@ -95,6 +95,20 @@ fn the_log_says_why_a_migration_failed_while_a_thread_read_from_the_target() {
     write_during_export(&cluster, |_| (), start_threads_with_unread_input);
 }
 
+#[test]
+#[ignore = "long: make test-all"]
+fn the_log_does_not_blame_the_threads_for_a_wrong_password() {
+    on_valkey_9(|cluster| {
+        let from = cluster.owner_index(LOCK);
+        let node = cluster.node(from);
+        start_threads(node);
+        node.config_set("primaryauth", "wrong");
+        begin_export(cluster, from);
+        wait_state(&mut node.connect(), &["failed"]);
+        assert!(!node.log().contains("stopped a slot migration"), "{}", node.log());
+    });
+}
+
 /// Both need the server's event before it sleeps, for which a module has only one handler.
 #[test]
 #[ignore = "long: make test-all"]
