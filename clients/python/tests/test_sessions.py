@@ -169,6 +169,20 @@ def test_a_listener_for_all_sessions_finds_what_the_program_put_on_the_session(s
     assert tenants == {"shop"}
 
 
+def test_a_fence_does_not_change_a_collection_that_is_kept_on_the_session(session: Session, cart: Cart) -> None:
+    def note_member(cart: Cart, item: Item, initiator: object) -> None:
+        added.append(item)
+
+    added: list[Item] = []
+    session.info["items"] = session.items = cart.items
+    event.listen(Cart.items, "append", note_member)
+    try:
+        fence(session)
+    finally:
+        event.remove(Cart.items, "append", note_member)
+    assert not added
+
+
 def test_a_listener_for_all_sessions_can_add_another(session: Session, cart: Cart) -> None:
     def watch(execution: orm.ORMExecuteState) -> None:
         event.listen(execution.session, "after_transaction_end", lambda *event: None)

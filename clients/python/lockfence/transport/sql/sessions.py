@@ -9,7 +9,6 @@ from __future__ import annotations
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from copy import copy
 from typing import Any
 
 from .replaced import State, fingerprint, reload_columns, reload_relationship, withhold
@@ -227,7 +226,8 @@ def scratch_session(session: Any, **settings: object) -> Any:
 
 
 def _copies(values: Mapping[Any, Any]) -> dict[Any, Any]:
-    return {key: copy(value) if isinstance(value, list | set | dict) else value for key, value in values.items()}
+    """`copy.copy` would add the members of a relationship's collection to its owner again."""
+    return {key: value.copy() if isinstance(value, list | set | dict) else value for key, value in values.items()}
 
 
 def stored_members(session: Any, relationship: Any, states: Sequence[State]) -> Mapping[Identity, Any]:
