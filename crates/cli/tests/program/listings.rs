@@ -4,8 +4,9 @@ use std::collections::BTreeSet;
 use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::Stdio;
+use std::time::Duration;
 
-use lockfence_testkit::{Server, by_length, cmd, send};
+use lockfence_testkit::{Direction, Proxy, Server, by_length, cmd, send, wait_until};
 use serde_json::Value;
 
 use crate::common::*;
@@ -107,6 +108,24 @@ fn break_with_a_pattern_gives_a_command_that_breaks_all_matches() {
     let script = format!("PATH={folder}:$PATH; {}", command.replace("PATTERN", "job:*"));
     end(with_usual_signals("sh").env("LOCKFENCE_NODES", server.url()).args(["-c", &script])).code(0);
     assert_eq!(names_in_table(&server), ["other".to_owned()].into());
+}
+
+/// `LOCK.LIST` would need 80 s, and the server reschedules each held lock after a minute, so the cursor would never return to 0.
+#[test]
+#[ignore = "long: make test-all"]
+fn a_slow_client_lists_all_locks() {
+    let (server, locks) = (server(), 20_000);
+    let mut conn = server.connect();
+    for n in 0..locks {
+        cmd!(conn, "LOCK.ACQUIRE", format!("job:{n}"), "web/1", 600_000).token();
+    }
+    let proxy = Proxy::to(&server);
+    proxy.delay(Direction::ToClient, Duration::from_secs(2));
+    let listing = start(at(&proxy.url()).args(["--node-timeout", "1m", "ls"]));
+    let commands = || cmd!(conn, "INFO", "commandstats").text();
+    wait_until("a scan", 2 * LONG, commands, |commands| commands.contains("cmdstat_scan:"));
+    proxy.pass();
+    assert_eq!(listing.end().code(0).out.lines().filter(|line| line.starts_with("job:")).count(), locks);
 }
 
 /// The most memory that the program has used when it prints its last locks, in bytes.

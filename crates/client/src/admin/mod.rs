@@ -144,7 +144,7 @@ impl Admin {
     /// Lists the locks that have a holder or a waiter, a page at a time. The arguments are those of [`Admin::list`].
     ///
     /// This uses `LOCK.LIST`, whose cost does not depend on the number of other keys. If a server does not have that command,
-    /// or the ACL user may not run it, this scans the server's keys instead.
+    /// the ACL user may not run it, or it takes more than 30 s, this scans the server's keys instead.
     pub async fn in_use(&self, pattern: impl AsRef<[u8]>, count: u64) -> Listing {
         Listing::start(self, pattern.as_ref(), Scope::InUse, count).await
     }

@@ -9,6 +9,7 @@ use redis::Value;
 
 use super::ask::{answered, primaries};
 use super::state::NoAnswer;
+use crate::driver::timeout;
 use crate::mutex::Mutex;
 use crate::transport::node::Node;
 use crate::transport::request::Request;
@@ -17,6 +18,8 @@ use crate::transport::wire::{self, bytes, field};
 
 /// The COUNT of `SCAN` and `LOCK.LIST`.
 const COUNT: &[u8] = b"1000";
+/// Unlike `SCAN`, `LOCK.LIST` may never end for a slow client, because the server keeps rescheduling the held locks.
+const LIST_WITHIN: Duration = Duration::from_secs(30);
 
 /// Which locks a search must find. It may find others too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,10 +72,12 @@ impl<'p> Search<'p> {
 
     async fn add_server(&self, server: &Arc<Server>) -> Result<(), NoAnswer> {
         if self.scope == Scope::InUse {
-            match self.iterate(server, b"LOCK.LIST", &[], |entry| bytes(field(entry, "lock")?)).await {
+            let listing = self.iterate(server, b"LOCK.LIST", &[], |entry| bytes(field(entry, "lock")?));
+            match timeout(LIST_WITHIN, listing).await {
                 // The module is too old for the command, or the user may not run it. Such an error can quote a binary pattern.
-                Err(refusal) if refusal.lasting || refusal.kind() == CauseKind::UnreadableError => {}
-                listed => return listed,
+                Some(Err(refusal)) if refusal.lasting || refusal.kind() == CauseKind::UnreadableError => {}
+                Some(listed) => return listed,
+                None => {}
             }
         }
         self.iterate(server, b"SCAN", &[b"TYPE", b"lockfence"], bytes).await
