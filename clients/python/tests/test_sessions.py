@@ -157,10 +157,13 @@ def test_a_collection_that_never_expires_follows_the_order_of_its_own_changes(se
 
 def test_a_listener_for_all_sessions_finds_what_the_program_put_on_the_session(session: Session, cart: Cart) -> None:
     def note_tenant(execution: orm.ORMExecuteState) -> None:
-        tenants.update([execution.session.info["tenant"], execution.session.tenant])
+        tenants.update([execution.session.info["tenant"], execution.session.claims.tenant])
+
+    class Claims(dict):
+        tenant = "shop"
 
     tenants: set[str] = set()
-    session.info["tenant"] = session.tenant = "shop"
+    session.info["tenant"], session.claims = "shop", Claims()
     event.listen(Session, "do_orm_execute", note_tenant)
     try:
         fence(session)

@@ -226,8 +226,9 @@ def scratch_session(session: Any, **settings: object) -> Any:
 
 
 def _copies(values: Mapping[Any, Any]) -> dict[Any, Any]:
-    """`copy.copy` would add the members of a relationship's collection to its owner again."""
-    return {key: value.copy() if isinstance(value, list | set | dict) else value for key, value in values.items()}
+    """Other subclasses are shared. A copy of a relationship's collection would add its members to its owner again."""
+    plain = (list, set, dict, defaultdict)
+    return {key: value.copy() if type(value) in plain else value for key, value in values.items()}
 
 
 def stored_members(session: Any, relationship: Any, states: Sequence[State]) -> Mapping[Identity, Any]:
