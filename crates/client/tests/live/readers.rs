@@ -92,7 +92,8 @@ fn readers_pass_only_a_writer_that_came_after_them() {
 
 #[test]
 fn a_grant_causes_few_refusals() {
-    for options in [WAIT.limit(10), WAIT.shared()] {
+    // A semaphore's grant invites one waiter for each free slot, and a writer that came before them makes them all wait again.
+    for (options, refusals_per_grant) in [(WAIT.limit(10), 9), (WAIT.shared(), 2)] {
         let server = Server::start(ServerKind::System);
         let (locks, other) = (patient_client(&server.url()), patient_client(&server.url()));
         let turns = Mutex::default();
@@ -101,8 +102,8 @@ fn a_grant_causes_few_refusals() {
             let writers = join_all((0..MANY).map(|_| take_turn(&other, WAIT, 'W', &turns)));
             tokio::join!(ours, writers);
         });
-        // Each waiter has a granted request and a first refusal, and each grant causes at most two more refusals.
+        // Each waiter has a granted request and a first refusal, and so may each writer.
         let ours = calls(&server, "lock.acquire") - MANY;
-        assert!(ours <= 5 * MANY, "{ours}");
+        assert!(ours <= (3 + refusals_per_grant) * MANY, "{ours}");
     }
 }
