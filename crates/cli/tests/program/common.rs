@@ -207,6 +207,13 @@ pub(crate) fn info(server: &Server, lock: &str) -> Reply {
     cmd!(server.connect(), "LOCK.INFO", lock)
 }
 
+pub(crate) fn has_run(server: &Server, command: &str) -> bool {
+    cmd!(server.connect(), "INFO", "commandstats")
+        .text()
+        .to_lowercase()
+        .contains(&format!("cmdstat_{command}:"))
+}
+
 pub(crate) fn is_free(server: &Server) -> bool {
     let reply = info(server, "lock");
     reply.is_nil() || reply.field("state").text() == "free"

@@ -63,13 +63,6 @@ fn assert_as_shown(printed: &str, heading: &str) {
     assert_eq!(outline(printed), outline(&shown), "{printed}");
 }
 
-fn has_run(server: &Server, command: &str) -> bool {
-    cmd!(server.connect(), "INFO", "commandstats")
-        .text()
-        .to_lowercase()
-        .contains(&format!("cmdstat_{command}:"))
-}
-
 #[test]
 fn the_page_finds_a_hot_lock() {
     let server = server();

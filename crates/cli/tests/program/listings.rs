@@ -122,8 +122,7 @@ fn a_slow_client_lists_all_locks() {
     let proxy = Proxy::to(&server);
     proxy.delay(Direction::ToClient, Duration::from_secs(2));
     let listing = start(at(&proxy.url()).args(["--node-timeout", "1m", "ls"]));
-    let commands = || cmd!(conn, "INFO", "commandstats").text();
-    wait_until("a scan", 2 * LONG, commands, |commands| commands.contains("cmdstat_scan:"));
+    wait_until("a scan", 2 * LONG, || has_run(&server, "scan"), |has_scanned| *has_scanned);
     proxy.pass();
     assert_eq!(listing.end().code(0).out.lines().filter(|line| line.starts_with("job:")).count(), locks);
 }
