@@ -66,6 +66,19 @@ fn a_holder_and_a_waiter_follow_a_failover() {
 }
 
 #[test]
+fn a_dead_primary_is_named_beside_its_sentinels() {
+    let primary = Server::builder(ServerKind::System).may_die().start();
+    let sentinel = Sentinel::of(&primary).down_after_ms(600_000).start();
+    let url = format!("redis+sentinel://127.0.0.1:{}/{}", sentinel.server().port(), sentinel.name());
+    let cause = format!("127.0.0.1:{}: Connection refused", primary.port());
+    primary.kill9();
+    end(at(&url).arg("doctor")).prints(&cause);
+    for command in ["ls", "log", "info lock", "watch --count 1", "run --no-wait -l lock true"] {
+        end(at(&url).args(command.split(' '))).code(119).says(&cause);
+    }
+}
+
+#[test]
 fn a_wait_lasts_through_a_restart() {
     let server = Server::builder(ServerKind::System).default_lease_file().may_die().start();
     take(&server, "build7/secret");
