@@ -21,7 +21,8 @@ pub(super) async fn primaries(node: &Node, within: Duration) -> Result<Vec<Arc<S
     let servers = node.primaries(within).await?;
     if let [only] = servers.as_slice() {
         // HELLO needs no permission, and changes nothing without an argument.
-        let hello = node.send(Request::plain(["HELLO"], within), b"").await?;
+        let hello = only.send(&Request::plain(["HELLO"], within)).await;
+        let hello = hello.map_err(|failure| node.with_address(failure, only))?;
         if field(&hello, "mode").and_then(bytes) == Some(b"cluster") {
             answered(only.send(&Request::plain(["CLUSTER", "SLOTS"], within)).await)?;
         }

@@ -218,9 +218,15 @@ impl Node {
             (Router::Fixed(_), Ok(Value::ServerError(error))) if error.code() == "MOVED" => {
                 Err(Failure::new(FailureKind::Fatal, line(&error)).because(CauseKind::Moved))
             }
-            // Add the primary's address, because the node's name lists only the sentinels.
-            (Router::Sentinel(_), Err(failure)) => Err(failure.prefixed(server.endpoint().addr())),
-            (_, answer) => answer,
+            (_, answer) => answer.map_err(|failure| self.with_address(failure, &server)),
+        }
+    }
+
+    /// Adds the primary's address if the node's name lists only its sentinels.
+    pub(crate) fn with_address(&self, failure: Failure, server: &Server) -> Failure {
+        match self.router {
+            Router::Sentinel(_) => failure.prefixed(server.endpoint().addr()),
+            Router::Fixed(_) | Router::Cluster(_) => failure,
         }
     }
 
