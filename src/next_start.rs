@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::ffi::{Ctx, Level, log, module_file};
@@ -43,7 +44,8 @@ fn loads_module(main_file: &Path) -> bool {
     let (mut files, mut seen) = (vec![main_file.to_owned()], BTreeSet::new());
     while let Some(file) = files.pop() {
         // Reading a pipe would block the server.
-        if !file.is_file() || !fs::canonicalize(&file).is_ok_and(|file| seen.insert(file)) {
+        if !fs::metadata(&file).is_ok_and(|found| found.is_file() && seen.insert((found.dev(), found.ino())))
+        {
             continue;
         }
         let text = fs::read(&file).unwrap_or_default();

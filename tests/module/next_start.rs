@@ -1,8 +1,10 @@
 //! After `MODULE LOAD`, the module tells whether the server's next start would load it too.
 
 use std::fs;
+use std::process::Command;
 
 use crate::common::stat;
+use crate::readme::output_of;
 use lockfence_testkit::{Server, ServerKind, cmd, module, server_tests};
 
 const WARNING: &str = "no configuration file names it";
@@ -18,6 +20,18 @@ fn is_missing(server: &Server) -> bool {
 fn add_lines(server: &Server, lines: &str) {
     let file = server.dir().join("redis.conf");
     fs::write(&file, format!("{}{lines}\n", fs::read_to_string(&file).unwrap())).unwrap();
+}
+
+/// Debian's servers replace `malloc` with jemalloc's. Under deep binding, the module's `free` is still the C library's.
+#[test]
+fn a_server_with_another_malloc_survives_the_check() {
+    let dir = tempfile::tempdir().unwrap();
+    let library = dir.path().join("deep_binding.so");
+    let source = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/module/deep_binding.c");
+    output_of(Command::new("cc").args(["-shared", "-fPIC", source, "-ldl", "-o"]).arg(&library));
+    let server = Server::builder(ServerKind::System).without_module().env("LD_PRELOAD", library).start();
+    load(&server);
+    assert!(is_missing(&server));
 }
 
 server_tests! {
