@@ -119,7 +119,9 @@ fn a_runtime_at_rest_delays_neither_a_request_nor_its_reply() {
     // Larger than the socket's buffers, so that each write is partial.
     let value = vec![b'x'; 16 << 20];
     let mut writes = Box::pin(try_join_all(["a", "b"].map(|key| fenced.write(key, value.as_slice()))));
+    servers[0].pause();
     at_rest.block_on(async { assert!((&mut writes).now_or_never().is_none()) });
+    servers[0].resume();
     let written = || cmd!(servers[0].connect(), "STRLEN", "b").int();
     wait_until("the second write", LONG, written, |length| *length == 16 << 20);
     one_thread().block_on(writes).unwrap();

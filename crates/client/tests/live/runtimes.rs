@@ -49,7 +49,9 @@ fn a_sentinel_is_asked_again_if_its_question_is_on_a_runtime_at_rest() {
     let sentinel = Sentinel::watch(&server);
     let url = format!("redis+sentinel://127.0.0.1:{}/main", sentinel.server().port());
     let (locks, at_rest) = (client_of([url.as_str()]).build().unwrap(), runtime());
+    sentinel.server().pause();
     at_rest.block_on(async { assert!(locks.info("lock").now_or_never().is_none()) });
+    sentinel.server().resume();
     runtime().block_on(async {
         assert_eq!(get(&locks, Options::wait_up_to(LONG)).await.release().await, Released::Ended);
     });

@@ -312,8 +312,8 @@ fn waits_that_end_behind_a_burst_get_their_free_locks_with_one_request_each() {
 fn an_acquire_past_the_limit_is_refused_at_once() {
     let server = Server::start(ServerKind::System);
     let locks = patient(&server).build().unwrap();
+    cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "other/1", 3_600_000).token();
     run_in_order(async {
-        // No lock's task runs until this one yields.
         let mut waiting: Vec<_> =
             (0..100_000).map(|_| Box::pin(get(&locks, Options::wait_forever()))).collect();
         assert!(waiting.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
