@@ -21,8 +21,9 @@ IN_DOUBT_FOR = {
 
 
 def without_waits(topology, me, name):
-    """A WAIT of Node.js has a connection of its own, so on a slow machine a release could overtake it."""
-    return topology.link.tampering(name, "WAIT", request=rejected) if me.library in NODE else nullcontext()
+    """Node.js and Rust abandon a WAIT on a connection of its own, so on a slow machine a release could overtake it."""
+    abandons_waits = me.library in (*NODE, "rust")
+    return topology.link.tampering(name, "WAIT", request=rejected) if abandons_waits else nullcontext()
 
 
 @on(LinkedSingle)
