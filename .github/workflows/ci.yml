@@ -21,6 +21,7 @@ jobs:
           - test-long PARTS=libraries
           - test-long PARTS=network
           - test-long PARTS=servers
+          - test-long PARTS=extended
           - test-long PARTS=packages
           - test-long PARTS=sql
     container:
