@@ -73,7 +73,7 @@ class TamperingLink(Link):
     ) -> Iterator[list[Exchange]]:
         """Lists the next requests that have all these words, and changes them or their replies.
 
-        While `reply` blocks, it holds the later replies of its connection too.
+        While `request` or `reply` blocks, it holds the later requests or replies of its connection too.
         """
         rule = Rule({str(word).encode() for word in words}, server, times, request, reply)
         with self._mutex:
@@ -94,6 +94,16 @@ class TamperingLink(Link):
             finally:
                 has_ended.set()
 
+    @contextmanager
+    def delaying(self, *words: str | int) -> Iterator[list[Exchange]]:
+        """Lists such requests, and holds them until the block ends. They arrive even if the worker disconnects."""
+        has_ended = threading.Event()
+        with self.tampering(*words, request=lambda request: has_ended.wait() and request) as met:
+            try:
+                yield met
+            finally:
+                has_ended.set()
+
     def _streams(self, connection: Connection, requests: Stream, replies: Stream) -> tuple[Stream, Stream]:
         unanswered: deque[Exchange] = deque()
         return self._requests(requests, connection, unanswered), _replies(replies, unanswered)
@@ -106,13 +116,14 @@ class TamperingLink(Link):
             yield b"".join(pack(self._apply_rules(exchange)) for exchange in exchanges)
 
     def _apply_rules(self, exchange: Exchange) -> Words:
-        words = exchange.words
         with self._mutex:
-            for rule in self._rules:
-                if rule.applies_to(exchange):
-                    rule.met.append(exchange)
-                    exchange.change_reply = rule.reply or exchange.change_reply
-                    words = rule.request(words) if rule.request else words
+            rules = [rule for rule in self._rules if rule.applies_to(exchange)]
+            for rule in rules:
+                rule.met.append(exchange)
+        words = exchange.words
+        for rule in rules:
+            exchange.change_reply = rule.reply or exchange.change_reply
+            words = rule.request(words) if rule.request else words
         return words
 
 

@@ -1,13 +1,12 @@
 """The error UNCONFIRMED: a command has run, but the replicas may not have it. That is like a lost reply."""
 
 import re
-from contextlib import nullcontext
 
 import pytest
 from linked import LinkedQuorum, LinkedSingle
 from scenario import HOUR, UNKNOWN, at_once, await_ended, await_free, let_go, members, on, raises
 from servers import eventually
-from tampering import rejected, unconfirmed
+from tampering import unconfirmed
 from worker import NODE, PYTHON, SMALL
 
 BRIEFLY = 300  # ms
@@ -18,12 +17,6 @@ IN_DOUBT_FOR = {
     "go": "^NoQuorum.*may or may not have run",
     **dict.fromkeys(("lettuce", "jedis"), "^NoQuorum.*UNCONFIRMED"),  # Java repeats the server's words
 }
-
-
-def without_waits(topology, me, name):
-    """Node.js and Rust abandon a WAIT on a connection of its own, so on a slow machine a release could overtake it."""
-    abandons_waits = me.library in (*NODE, "rust")
-    return topology.link.tampering(name, "WAIT", request=rejected) if abandons_waits else nullcontext()
 
 
 @on(LinkedSingle)
@@ -92,7 +85,7 @@ def test_an_acquire_that_gives_up_leaves_no_lease(topology, workers, name):
     """After `UNCONFIRMED`, an acquire asks again, or fails with the outage error and leaves no lease."""
 
     def gives_up(me, name, error, **options):
-        with topology.link.tampering("LOCK.ACQUIRE", name, reply=unconfirmed), without_waits(topology, me, name):
+        with topology.link.tampering("LOCK.ACQUIRE", name, reply=unconfirmed):
             with raises(error):
                 me.acquire(name=name, ttl=HOUR, **options)
             await_free(topology, name)
@@ -152,11 +145,7 @@ def test_a_group_outlasts_unconfirmed_replies_or_leaves_no_lease(topology, worke
         for wait in (0, BRIEFLY) if command == "LOCK.ACQUIRE" else (BRIEFLY,):  # in Rust, a try renews nothing
             names = members(f"{name} {wait} ")
             member = names[5]
-            with (
-                topology.link.tampering(command, member, reply=unconfirmed),
-                without_waits(topology, me, member),
-                raises(UNKNOWN),
-            ):
+            with topology.link.tampering(command, member, reply=unconfirmed), raises(UNKNOWN):
                 me.acquire_all(names=names, ttl=HOUR, wait=wait)
             await_free(topology, *names)
 

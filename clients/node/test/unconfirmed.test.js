@@ -25,10 +25,6 @@ async function start(t, { single }, size = 1, options = {}) {
         proxy.unconfirm = (line) => pattern.test(line) && left-- > 0;
       }
     },
-    /** Waiters then poll through the client. A WAIT has its own connection, and on a slow machine a release overtakes it. */
-    refuseWaits() {
-      for (const proxy of proxies) proxy.refuse = (line) => line.includes(' WAIT ') && 'LOADING not now';
-    },
     sent: (pattern) => proxies.flatMap(({ commands }) => commands).filter((line) => pattern.test(line)),
     async untilFree(...names) {
       for (const server of servers) {
@@ -52,8 +48,7 @@ describe('UNCONFIRMED', { concurrency: 4 }, () => {
       const on = `${driver.name}, ${size} server(s)`;
 
       test(`${on}: an aborted acquire and a redlock's acquire leave no lease`, async (t) => {
-        const { clients, locks, unconfirm, refuseWaits, untilFree } = await start(t, driver, size);
-        refuseWaits();
+        const { clients, locks, unconfirm, untilFree } = await start(t, driver, size);
         unconfirm(/^LOCK.ACQUIRE/);
         await assert.rejects(locks.acquire('a', { signal: AbortSignal.timeout(100) }), { name: 'TimeoutError' });
         const refusal = await new Redlock(clients, { retryCount: 0 }).acquire(['r'], LONG.ttl).catch((error) => error);

@@ -154,6 +154,8 @@ class Job:
         if request.is_open:
             request.close(NO_ANSWER)
 
+    undo = abandon
+
     def follow(self, request: Request) -> None:
         pass
 

@@ -51,6 +51,8 @@ class Port:
             self.abandoned.append(self.time)
             request.close(NO_ANSWER)
 
+    undo = abandon
+
     def follow(self, request):
         pass
 

@@ -123,6 +123,14 @@ pub enum Effect {
     },
     /// Close the connection of that waiting request, so that the node takes it out of its queue.
     Abandon(SendId),
+    /// Like [`Self::Abandon`], but first send `LOCK.RELEASE` on that connection, and allow time for its reply. The
+    /// [`Self::Release`] that follows ends the wait, but it can overtake the waiting request.
+    Withdraw {
+        /// The waiting request.
+        id: SendId,
+        /// Its owner. It is not used again.
+        owner: OwnerId,
+    },
     /// Run a [`Release`](crate::Release) in the background.
     Release {
         /// The owner. It is not used again.
@@ -276,6 +284,10 @@ impl Outbox {
 
     pub(crate) fn abandon(&mut self, id: SendId) {
         self.effects.push_back(Effect::Abandon(id));
+    }
+
+    pub(crate) fn withdraw(&mut self, id: SendId, owner: OwnerId) {
+        self.effects.push_back(Effect::Withdraw { id, owner });
     }
 
     pub(crate) fn release(&mut self, owner: OwnerId, nodes: Vec<NodeId>) {

@@ -298,7 +298,7 @@ impl<'case> Run<'case> {
                     error("NOPERM", "info"),
                 ));
             }
-            Effect::Abandon(_) => {}
+            Effect::Abandon(_) | Effect::Withdraw { .. } => {}
         }
     }
 }

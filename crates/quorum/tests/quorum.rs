@@ -92,7 +92,7 @@ fn sent(effect: impl FnMut() -> Option<Effect>) -> Vec<Sent> {
         Effect::Send { id, node, command, .. } | Effect::Keep { id, node, command, .. } => {
             Some((id, node, command))
         }
-        Effect::Look { .. } | Effect::Abandon(_) | Effect::Release { .. } => None,
+        Effect::Look { .. } | Effect::Abandon(_) | Effect::Withdraw { .. } | Effect::Release { .. } => None,
     };
     std::iter::from_fn(effect).filter_map(send).collect()
 }
@@ -333,7 +333,7 @@ fn after_one_ttl_a_head_gives_up_its_lease_and_queues_behind_the_holder() {
         effects.extend(std::iter::from_fn(|| attempt.effect()));
     }
     assert!((TTL_MS..=TTL_MS + 1_000).contains(&story.at.since_ms(began)));
-    let [Effect::Abandon(id), Effect::Release { nodes, .. }, Effect::Keep { node, command, .. }] =
+    let [Effect::Withdraw { id, .. }, Effect::Release { nodes, .. }, Effect::Keep { node, command, .. }] =
         &effects[..]
     else {
         panic!("{effects:?}")
@@ -391,7 +391,7 @@ fn a_waiter_leaves_the_queue_only_for_a_lease_that_runs_down() {
                         let seen = if node == NodeId(0) { lease.clone() } else { Contention::default() };
                         story.step(|cx| attempt.on_reply(cx, id, Reply::Taken(seen)));
                     }
-                    other => has_left |= other == Effect::Abandon(wait[0].0),
+                    other => has_left |= matches!(other, Effect::Withdraw { id, .. } if id == wait[0].0),
                 }
             }
         }

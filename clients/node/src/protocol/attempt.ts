@@ -287,7 +287,7 @@ export class Attempt extends Procedure<Outcome> {
 
   /** Releases all leases and places that it may have. */
   #withdraw(): void {
-    this.effects.abandonWait();
+    this.effects.abandonWait(this.#owner !== undefined);
     if (this.#owner) this.effects.release(this.#owner);
     this.#owner = this.#round = this.#strays = undefined;
   }

@@ -11,11 +11,12 @@ use lockfence_quorum::{Command, Failure, FailureKind, KEEP_MS, NodeId, OwnerId, 
 use redis::Cmd;
 
 use super::lock::Lock;
-use crate::clock;
 use crate::driver::deadline;
 use crate::error::{Error, Lost, NodeError};
 use crate::transport::request::{Kind, Request, Role};
+use crate::transport::seat::SeatFinder;
 use crate::transport::wire::{self, Answer, LockRequest};
+use crate::{clock, driver};
 
 /// How long after a node has refused `WAITED` it is sent again, because the module may have been upgraded.
 const UPGRADED_AFTER_MS: u64 = 60_000;
@@ -114,6 +115,15 @@ impl Lock {
         send(command).await
     }
 
+    /// Sends `owner`'s release behind the waiting request, if that has been sent and has no answer.
+    pub(super) fn release_behind_wait(&self, owner: OwnerId) {
+        let Some(seat) = self.seat.get().and_then(SeatFinder::find) else { return };
+        // The waiting request must arrive and end first, and its grant may wait for the replicas.
+        let within = self.node_timeout().saturating_add(self.node_timeout().max(self.held_for));
+        let release = self.request.command(Command::Release { owner });
+        driver::spawn(seat.send_last(Request::new([release], Kind::Waiting(within), within)));
+    }
+
     /// Asks who holds the lock at `node`.
     pub(super) async fn look(&self, node: NodeId) -> Reply {
         let cmd = wire::command_of([b"LOCK.INFO", &*self.request.lock]);
@@ -192,7 +202,10 @@ impl Lock {
         node: NodeId,
         cmds: impl IntoIterator<Item = Cmd>,
     ) -> impl Future<Output = Answer> {
-        self.node(node)
-            .send(Request::new(cmds, kind, self.node_timeout()).with_role(role), &self.request.lock)
+        let mut request = Request::new(cmds, kind, self.node_timeout()).with_role(role);
+        if let Kind::Waiting(_) = kind {
+            request.seat = Some(self.seat.get_or_init(SeatFinder::default).clone());
+        }
+        self.node(node).send(request, &self.request.lock)
     }
 }

@@ -1,8 +1,8 @@
 //! One acquisition of a lock, from the call to the release: its settings, and its outcomes as errors.
 
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lockfence_core::ids::Mode;
@@ -22,6 +22,7 @@ use crate::failures::{self, Failures};
 use crate::mutex::Mutex;
 use crate::options::Options;
 use crate::transport::node::Node;
+use crate::transport::seat::SeatFinder;
 use crate::transport::wire::{LockRequest, Owners};
 
 /// With `lockfence.replica-wait-ms`, a reply waits up to a second for the replicas. The rest allows for network latency.
@@ -43,6 +44,8 @@ pub(crate) struct Lock {
     /// The runtime that asked for the lock, whose end waits for the release.
     pub(super) runtime: Option<Handle>,
     pub(super) failures: Failures,
+    /// For its waiting requests, of which one is open at a time.
+    pub(super) seat: OnceLock<SeatFinder>,
     /// The nodes that have permanently refused to keep the lease for `hold_at_least`.
     pub(crate) refusals_to_stay: Mutex<Vec<NodeError>>,
 }
@@ -76,6 +79,7 @@ impl Lock {
             renews_for_ms: settings.ttl_ms.into(),
             runtime: driver::runtime_here(),
             failures: Failures::default(),
+            seat: OnceLock::new(),
             refusals_to_stay: Mutex::default(),
         }))
     }

@@ -74,6 +74,10 @@ impl<'l> Run<'l> {
             Effect::Look { id, node } => (id, false, Box::pin(lock.look(node))),
             // Dropping the waiting request closes its connection.
             Effect::Abandon(_) => return self.open.retain(|open| !open.waits),
+            Effect::Withdraw { id, owner } => {
+                lock.release_behind_wait(owner);
+                return self.carry_out(Effect::Abandon(id));
+            }
             Effect::Release { owner, nodes } => return (self.give_up)(self.lock, owner, &nodes),
         };
         self.open.push(Open { id, waits, reply: MaybeDone::Future(reply) });

@@ -7,6 +7,7 @@ pub(crate) mod identity;
 pub(crate) mod lookup;
 pub(crate) mod node;
 pub(crate) mod request;
+pub(crate) mod seat;
 pub(crate) mod server;
 pub(crate) mod slots;
 pub(crate) mod tls;

@@ -164,4 +164,12 @@ impl Head {
             out.abandon(id);
         }
     }
+
+    /// Gives up the wait, and the leases at all nodes.
+    pub(super) fn leave(&mut self, plan: &Plan, out: &mut Outbox) {
+        if let Wait::Open(_, id) = core::mem::replace(&mut self.wait, Wait::None) {
+            out.withdraw(id, self.owner);
+        }
+        out.release(self.owner, plan.order.clone());
+    }
 }

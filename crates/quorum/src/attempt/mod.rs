@@ -209,8 +209,7 @@ impl Attempt {
             Phase::Asking { head: Some(head), .. } | Phase::Pausing { head: Some(head), .. }
                 if head.has_lost_before() =>
             {
-                head.stop_waiting(&mut self.out);
-                self.out.release(head.owner, self.plan.order.clone());
+                head.leave(&self.plan, &mut self.out);
             }
             Phase::Asking { round, head } => {
                 let mut nodes = round.may_have_lease();

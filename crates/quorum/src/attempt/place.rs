@@ -75,7 +75,9 @@ impl Place {
 
     pub(super) fn on_time(&mut self, plan: &Plan, now: Instant, out: &mut Outbox) {
         if self.deadline() <= now {
-            self.stop_waiting(out);
+            if let Step::Asked { id, .. } = self.step {
+                out.abandon(id);
+            }
             self.ask(plan, plan.limit.left_us(now), now, out);
         }
     }
@@ -150,15 +152,11 @@ impl Place {
         }
     }
 
-    fn stop_waiting(&self, out: &mut Outbox) {
-        if let Step::Asked { id, .. } = self.step {
-            out.abandon(id);
-        }
-    }
-
     /// Gives up the place, and the lease if it has just been granted.
     pub(super) fn leave(&self, out: &mut Outbox) {
-        self.stop_waiting(out);
+        if let Step::Asked { id, .. } = self.step {
+            out.withdraw(id, self.owner);
+        }
         if self.may_be_known || matches!(self.step, Step::Asked { .. }) {
             out.release(self.owner, vec![self.node]);
         }

@@ -320,7 +320,7 @@ impl State {
             }
             // It changes no node. Its reply can only make a waiter begin again, as a silent queue node does.
             Effect::Look { .. } => {}
-            Effect::Abandon(id) => {
+            Effect::Abandon(id) | Effect::Withdraw { id, .. } => {
                 let key = Key { client, machine, id };
                 let on_its_way = self.messages.get(&key).and_then(|message| match message {
                     Message::Request(node, ..) => Some(*node),

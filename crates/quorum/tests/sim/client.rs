@@ -338,7 +338,7 @@ impl Client {
                     did.push(Did::Ask(node, msg(id), Ask::Keep(command)));
                 }
                 Effect::Look { id, node, .. } => did.push(Did::Ask(node, msg(id), Ask::Look)),
-                Effect::Abandon(id) => did.push(Did::Abandon(msg(id))),
+                Effect::Abandon(id) | Effect::Withdraw { id, .. } => did.push(Did::Abandon(msg(id))),
                 Effect::Release { owner, nodes } => {
                     let key = self.key();
                     self.releases

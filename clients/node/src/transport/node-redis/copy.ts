@@ -34,6 +34,10 @@ export class Copy implements Connection {
     }
   }
 
+  isConnecting(): boolean {
+    return !this.#client?.isReady;
+  }
+
   isClosed(): boolean {
     return this.#isClosed || this.#socket?.destroyed === true;
   }
