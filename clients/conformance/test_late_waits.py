@@ -19,12 +19,12 @@ pytestmark = pytest.mark.new_rule
 def overtaken_wait(topology, me, name, **options):
     """The block ends a wait. Its request reaches a free lock only after its release, and must leave nothing."""
     free = topology.occupy(name)
-    with topology.link.delaying(name, "WAIT") as waits:
+    with topology.link.delaying(name, "WAIT") as waits, topology.link.tampering("LOCK.RELEASE", name) as releases:
         me.start(operations=[[0, "keep", {"number": 0, "name": name, "ttl": HOUR, **options}]])
         eventually(lambda: waits)
-        with topology.link.tampering("LOCK.RELEASE", name, waits[0].words[2].decode()) as releases:
-            yield
-            eventually(lambda: any(release.reply for release in releases))
+        yield
+        owner = waits[0].words[2]
+        eventually(lambda: any(release.reply and owner in release.words for release in releases))
         time.sleep(LATE)
         free()
     assert "error" in await_ended(me, 1)[0]

@@ -165,6 +165,39 @@ def test_nothing_leaks(server, client, name, monkeypatch):
     eventually(lambda: connections() == 0)
 
 
+ABANDONED_WAITER = """
+import asyncio, gc, sys
+import redis.asyncio, lockfence.asyncio
+
+port, name = int(sys.argv[1]), sys.argv[2]
+
+async def leave_a_waiter():
+    client = redis.asyncio.Redis(port=port)
+    waiter = asyncio.create_task(lockfence.asyncio.Lockfence(client).lock(name).acquire())
+    while (await client.info("clients"))["blocked_clients"] == 0:
+        await asyncio.wait([waiter], timeout=0.01)
+    await client.aclose()
+
+async def use_another_loop():
+    await lockfence.asyncio.Lockfence(redis.asyncio.Redis(port=port)).lock(name).acquire(blocking=False)
+
+loop = asyncio.new_event_loop()
+loop.run_until_complete(leave_a_waiter())
+loop.close()
+del loop
+asyncio.run(use_another_loop())  # the library then forgets the closed one
+gc.collect()
+"""
+
+
+def test_a_waiter_in_a_closed_loop_is_collected_quietly(start, name):
+    server = start()
+    server.client().execute_command("LOCK.ACQUIRE", name, "other", 600_000)
+    program = [sys.executable, "-c", ABANDONED_WAITER, str(server.port), name]
+    ended = subprocess.run(program, capture_output=True, text=True, timeout=60, check=True)
+    assert "Task was destroyed" in ended.stderr and "Exception ignored" not in ended.stderr
+
+
 class Forwarding:
     """Like Werkzeug's LocalProxy, it takes no weak reference."""
 

@@ -287,6 +287,7 @@ export class Attempt extends Procedure<Outcome> {
 
   /** Releases all leases and places that it may have. */
   #withdraw(): void {
+    // After a win, the owner belongs to the grant, and must not be released.
     this.effects.abandonWait(this.#owner !== undefined);
     if (this.#owner) this.effects.release(this.#owner);
     this.#owner = this.#round = this.#strays = undefined;

@@ -11,6 +11,7 @@ use lockfence_quorum::{Command, Failure, FailureKind, KEEP_MS, NodeId, OwnerId, 
 use redis::Cmd;
 
 use super::lock::Lock;
+use super::releases::Of;
 use crate::driver::deadline;
 use crate::error::{Error, Lost, NodeError};
 use crate::transport::request::{Kind, Request, Role};
@@ -117,11 +118,17 @@ impl Lock {
 
     /// Sends `owner`'s release behind the waiting request, if that has been sent and has no answer.
     pub(super) fn release_behind_wait(&self, owner: OwnerId) {
-        let Some(seat) = self.seat.get().and_then(SeatFinder::find) else { return };
+        let Some(seat) = self.seat.get().and_then(SeatFinder::take) else { return };
         // The waiting request must arrive and end first, and its grant may wait for the replicas.
         let within = self.node_timeout().saturating_add(self.node_timeout().max(self.held_for));
         let release = self.request.command(Command::Release { owner });
-        driver::spawn(seat.send_last(Request::new([release], Kind::Waiting(within), within)));
+        // An exit would close the connection. On a quorum, one node's lease blocks nobody, so it does not wait for that node.
+        let delays_exit = (self.settings.nodes == 1)
+            .then(|| (self.client.busy(), self.client.releases.begin(&self.request.lock, Of::Attempt)));
+        driver::spawn(async move {
+            seat.send_last(Request::new([release], Kind::Waiting(within), within)).await;
+            drop(delays_exit);
+        });
     }
 
     /// Asks who holds the lock at `node`.

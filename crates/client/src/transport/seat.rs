@@ -1,5 +1,6 @@
 //! The connection of a request that waits in a lock's queue. A release on any other connection can overtake that request.
 
+use std::mem;
 use std::sync::{Arc, Weak};
 
 use tokio::sync::OwnedSemaphorePermit;
@@ -16,7 +17,7 @@ pub(crate) struct Seat {
 
 impl Seat {
     /// The waiting request keeps the result for as long as it is open.
-    pub(super) fn take(
+    pub(super) fn occupy(
         connection: &Arc<Connection>,
         permit: OwnedSemaphorePermit,
         finder: Option<&SeatFinder>,
@@ -39,7 +40,8 @@ impl Seat {
 pub(crate) struct SeatFinder(Arc<Mutex<Weak<Seat>>>);
 
 impl SeatFinder {
-    pub(crate) fn find(&self) -> Option<Arc<Seat>> {
-        self.0.lock().upgrade()
+    /// Returns each seat only once.
+    pub(crate) fn take(&self) -> Option<Arc<Seat>> {
+        mem::take(&mut *self.0.lock()).upgrade()
     }
 }

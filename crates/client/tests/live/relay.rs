@@ -1,10 +1,11 @@
-//! A relay in front of a real server, which replaces the replies to chosen requests with an error.
+//! A relay in front of a real server, which delays chosen requests or replaces their replies with an error.
 
 use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::Duration;
 
 use lockfence_client::Lockfence;
 use lockfence_testkit::{Reply, Server, ServerKind, parse};
@@ -18,6 +19,8 @@ pub(crate) enum Fault {
     Rejects(&'static str),
     /// The server runs the request, and the client gets `UNCONFIRMED`.
     Unconfirmed,
+    /// The request, and those behind it on its connection, arrive this much later.
+    Delays(Duration),
 }
 
 struct Rule {
@@ -89,6 +92,10 @@ impl State {
             let reply = match self.fault_for(request.items().iter().map(Reply::text).collect()) {
                 None => server.exchange(&bytes)?,
                 Some(Fault::Rejects(error)) => format!("-{error}\r\n").into_bytes(),
+                Some(Fault::Delays(time)) => {
+                    thread::sleep(time);
+                    server.exchange(&bytes)?
+                }
                 Some(Fault::Unconfirmed) => {
                     server.exchange(&bytes)?;
                     b"-UNCONFIRMED the command has run, but the replicas did not confirm it\r\n".to_vec()

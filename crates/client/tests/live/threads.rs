@@ -13,7 +13,7 @@ use lockfence_client::{Options, blocking};
 use lockfence_testkit::{Direction, Proxy, Reply, Server, ServerKind, cmd, wait_until};
 use tokio::runtime::{Builder, Runtime};
 
-use crate::relay::relayed;
+use crate::relay::{Fault, Relay, relayed};
 use crate::{LONG, client_of, get, is_free, ms, patient_client, run_in_order, three, until};
 
 const URL: &str = "THREADS_URL";
@@ -173,6 +173,31 @@ fn the_end_of_a_runtime_waits_for_a_waiters_second_release() {
 fn the_end_of_a_runtime_waits_one_node_timeout_for_all_its_waiters() {
     let quickest = quickest_drop_of_waiters(12, ms(500), ms(100));
     assert!(quickest < ms(100), "{quickest:?}");
+}
+
+/// An exit closes the connection. If the late request's grant then waits for replicas, the server never runs that release.
+#[test]
+fn an_exit_waits_for_the_release_behind_a_late_wait() {
+    for calls_settled in [true, false] {
+        let server = Server::start(ServerKind::System);
+        let (relay, node_timeout) = (Relay::to(&server), ms(16_000));
+        let locks =
+            client_of([relay.url().as_str()]).ttl(10 * LONG).node_timeout(node_timeout).build().unwrap();
+        cmd!(server.connect(), "LOCK.ACQUIRE", "lock", "other", 60_000).int();
+        // The release on the shared connection is repeated after half of this time.
+        relay.fail("WAIT", 1, Fault::Delays(node_timeout / 8));
+        run_in_order(async {
+            tokio::select! {
+                _ = locks.acquire("lock", Options::wait_forever()) => panic!("the wait has ended"),
+                () = until(|| !relay.requests("WAIT").is_empty()) => {}
+            }
+            cmd!(server.connect(), "LOCK.RELEASE", "lock", "other").int();
+            assert!(!calls_settled || locks.settled(LONG).await);
+            assert!(!calls_settled || relay.requests("LOCK.RELEASE").len() == 3);
+        });
+        assert_eq!(relay.requests("LOCK.RELEASE").len(), 3);
+        assert!(is_free(&server));
+    }
 }
 
 /// Polls its future as soon as it is woken, as the fastest possible application thread would.
