@@ -10,7 +10,7 @@ from servers import eventually
 from worker import LIBRARIES, NODE
 
 LATE = 0.3  # seconds. The libraries that repeat a release have done so by then
-BRIEFLY = 300  # ms
+BRIEFLY = 600  # ms. Enough to open a connection, and less than the timeout of its request
 
 pytestmark = pytest.mark.new_rule
 

@@ -122,7 +122,7 @@ impl Lock {
         // The waiting request must arrive and end first, and its grant may wait for the replicas.
         let within = self.node_timeout().saturating_add(self.node_timeout().max(self.held_for));
         let release = self.request.command(Command::Release { owner });
-        // An exit would close the connection. On a quorum, one node's lease blocks nobody, so it does not wait for that node.
+        // An exit would close the connection. On a quorum it need not wait, because the other nodes still form a majority.
         let delays_exit = (self.settings.nodes == 1)
             .then(|| (self.client.busy(), self.client.releases.begin(&self.request.lock, Of::Attempt)));
         driver::spawn(async move {
