@@ -15,7 +15,6 @@ use super::releases::Of;
 use crate::driver::deadline;
 use crate::error::{Error, Lost, NodeError};
 use crate::transport::request::{Kind, Request, Role};
-use crate::transport::seat::SeatFinder;
 use crate::transport::wire::{self, Answer, LockRequest};
 use crate::{clock, driver};
 
@@ -118,7 +117,7 @@ impl Lock {
 
     /// Sends `owner`'s release behind the waiting request, if that has been sent and has no answer.
     pub(super) fn release_behind_wait(&self, owner: OwnerId) {
-        let Some(seat) = self.seat.get().and_then(SeatFinder::take) else { return };
+        let Some(seat) = self.seat.take() else { return };
         // The waiting request must arrive and end first, and its grant may wait for the replicas.
         let within = self.node_timeout().saturating_add(self.node_timeout().max(self.held_for));
         let release = self.request.command(Command::Release { owner });
@@ -209,10 +208,7 @@ impl Lock {
         node: NodeId,
         cmds: impl IntoIterator<Item = Cmd>,
     ) -> impl Future<Output = Answer> {
-        let mut request = Request::new(cmds, kind, self.node_timeout()).with_role(role);
-        if let Kind::Waiting(_) = kind {
-            request.seat = Some(self.seat.get_or_init(SeatFinder::default).clone());
-        }
-        self.node(node).send(request, &self.request.lock)
+        let request = Request::new(cmds, kind, self.node_timeout()).with_role(role);
+        self.node(node).send_with(request, &self.request.lock, Some(&self.seat))
     }
 }

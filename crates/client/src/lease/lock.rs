@@ -1,8 +1,8 @@
 //! One acquisition of a lock, from the call to the release: its settings, and its outcomes as errors.
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use lockfence_core::ids::Mode;
@@ -45,7 +45,7 @@ pub(crate) struct Lock {
     pub(super) runtime: Option<Handle>,
     pub(super) failures: Failures,
     /// For its waiting requests, of which one is open at a time.
-    pub(super) seat: OnceLock<SeatFinder>,
+    pub(super) seat: SeatFinder,
     /// The nodes that have permanently refused to keep the lease for `hold_at_least`.
     pub(crate) refusals_to_stay: Mutex<Vec<NodeError>>,
 }
@@ -79,7 +79,7 @@ impl Lock {
             renews_for_ms: settings.ttl_ms.into(),
             runtime: driver::runtime_here(),
             failures: Failures::default(),
-            seat: OnceLock::new(),
+            seat: SeatFinder::default(),
             refusals_to_stay: Mutex::default(),
         }))
     }

@@ -49,7 +49,7 @@ impl GroupCommit {
         let Some(first) = group.first() else { return };
         let cmds = group.iter().map(|write| &write.cmd).chain(&first.waits.cmds).cloned().collect();
         let (request, writes) =
-            (Request { cmds, role: first.waits.role.clone(), seat: None, ..first.waits }, group.len());
+            (Request { cmds, role: first.waits.role.clone(), ..first.waits }, group.len());
         let answer = tokio::select! {
             biased;
             // This closes the connection, so that a renewal that was given up does not arrive later.

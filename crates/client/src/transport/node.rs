@@ -13,6 +13,7 @@ use super::cluster::Cluster;
 use super::connect::Endpoint;
 use super::identity::Identity;
 use super::request::{Kind, Limit, Request};
+use super::seat::SeatFinder;
 use super::sentinel::{Primary, Sentinels};
 use super::server::Server;
 use super::slots::slot;
@@ -179,12 +180,22 @@ impl Node {
     }
 
     /// Sends `request`, which is about `key`, and follows redirects.
-    pub(crate) async fn send(&self, mut request: Request, key: &[u8]) -> Answer {
+    pub(crate) fn send(&self, request: Request, key: &[u8]) -> impl Future<Output = Answer> {
+        self.send_with(request, key, None)
+    }
+
+    /// As [`Self::send`]. A waiting request notes its connection in `finder`.
+    pub(crate) async fn send_with(
+        &self,
+        mut request: Request,
+        key: &[u8],
+        finder: Option<&SeatFinder>,
+    ) -> Answer {
         // After `until`, it tries no other server.
         let (slot, mut until) = (slot(key), deadline(request.within));
         let lookups_until = deadline(LOOKUPS_WITHIN);
         let mut server = self.first_server(&mut request, slot).await?;
-        let mut answer = self.send_to(&server, &request, key, slot).await;
+        let mut answer = self.send_to(&server, &request, key, slot, finder).await;
         for hop in 0..HOPS_MAX {
             // Like a step of connecting, a redirect gets a fresh timeout, unless the request is a write.
             let is_redirect = answer.is_ok() && !request.is_write();
@@ -204,7 +215,7 @@ impl Node {
                 }
                 _ => break,
             };
-            answer = self.send_to(&server, &request, key, slot).await;
+            answer = self.send_to(&server, &request, key, slot, finder).await;
         }
         if let (Router::Cluster(cluster), Ok(_)) = (&self.router, &answer) {
             if self.is_cluster() {
@@ -230,7 +241,14 @@ impl Node {
         }
     }
 
-    async fn send_to(&self, server: &Arc<Server>, request: &Request, key: &[u8], slot: u16) -> Answer {
+    async fn send_to(
+        &self,
+        server: &Arc<Server>,
+        request: &Request,
+        key: &[u8],
+        slot: u16,
+        finder: Option<&SeatFinder>,
+    ) -> Answer {
         // In boxes, so that the futures of all other requests stay small.
         let answer = match request.kind {
             Kind::Write(_) if self.can_fail_over() => {
@@ -241,7 +259,7 @@ impl Node {
             Kind::Plain(_) | Kind::Write(_) => Some(confirm::send(server, request, key).await),
             Kind::Durable(_) => Some(Box::pin(confirm::send_durable(server, request, key)).await),
             Kind::Waiting(_) => {
-                Box::pin(self.watch(server.send_waiting(request), server, request, slot)).await
+                Box::pin(self.watch(server.send_waiting(request, finder), server, request, slot)).await
             }
         };
         answer.ok_or_else(|| taken_over(FailureKind::Unknown))?

@@ -36,8 +36,8 @@ impl Seat {
 }
 
 /// Finds the seat of one lock's waiting request, from when that is sent until it is answered or dropped.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct SeatFinder(Arc<Mutex<Weak<Seat>>>);
+#[derive(Debug, Default)]
+pub(crate) struct SeatFinder(Mutex<Weak<Seat>>);
 
 impl SeatFinder {
     /// Returns each seat only once.
